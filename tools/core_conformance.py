@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.changes.outbox import Change
     from hypercache.changes.traced_keys import TracedKeys
-    from hypercache.cluster.auto_sharding import AutoSharding
+    from hypercache.cluster.clients.auto_sharding import AutoSharding
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
     from hypercache.net.metrics import LinkMeters, Meter

@@ -13,14 +13,14 @@ import click
 from rich.console import Console
 
 from hypercache.cli.paths import HomePath
-from hypercache.cluster.recovery import open_survivor
+from hypercache.cluster.control.recovery import open_survivor
 from hypercache.cluster_state.state import Level, NodeKind
 from hypercache.config import Settings
 from hypercache.errors import HyperCacheError
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from hypercache.cluster.recovery import Survivor
+    from hypercache.cluster.control.recovery import Survivor
 
 
 @click.command()

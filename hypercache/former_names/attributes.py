@@ -48,8 +48,8 @@ ATTRIBUTES: Final = {
     "client.transactions": {
         "TransactionRequest": {"faults": "errors", "go": "send_on", "may_repeat": "is_retryable", "refuse": "on_error_reply"}
     },
-    "cluster.admission": {"Admission": {"accounts": "describe_members"}},
-    "cluster.control_plane": {
+    "cluster.nodes.admission": {"Admission": {"accounts": "describe_members"}},
+    "cluster.control.control_plane": {
         "ControlPlane": {
             "agreed": "state_changed",
             "last_users": "last_state",
@@ -58,17 +58,17 @@ ATTRIBUTES: Final = {
             "vouches": "is_marked_in_sync",
         }
     },
-    "cluster.dialer": {"Reconnector": {"spoke_hello": "sent_hello"}},
-    "cluster.failure_detector": {"FailureDetector": {"forgive": "discount_stall", "heard": "record_arrival"}},
-    "cluster.membership": {"Membership": {"agreed": "state_changed", "agreement": "authority"}},
-    "cluster.observer": {"ClusterObserver": {"told": "receive_state"}},
-    "cluster.plan_reports": {"PlanReports": {"figures": "stats", "take": "record"}},
-    "cluster.reconciler": {
+    "cluster.links.dialer": {"Reconnector": {"spoke_hello": "sent_hello"}},
+    "cluster.nodes.failure_detector": {"FailureDetector": {"forgive": "discount_stall", "heard": "record_arrival"}},
+    "cluster.nodes.membership": {"Membership": {"agreed": "state_changed", "agreement": "authority"}},
+    "cluster.control.observer": {"ClusterObserver": {"told": "receive_state"}},
+    "cluster.control.plan_reports": {"PlanReports": {"figures": "stats", "take": "record"}},
+    "cluster.control.reconciler": {
         "Reconciler": {"doubts": "suspicions", "is_level": "is_in_sync", "poke": "schedule_check", "speak": "propose_own_update"}
     },
-    "cluster.state_push": {"StatePusher": {"greet": "link_up"}},
-    "cluster.topology": {"ClusterTopology": {"shown": "reply_cache"}},
-    "cluster.tracking": {"RemoteTracking": {"heard": "on_tracked_keys", "take": "on_invalidate"}},
+    "cluster.control.state_push": {"StatePusher": {"greet": "link_up"}},
+    "cluster.clients.topology": {"ClusterTopology": {"shown": "reply_cache"}},
+    "cluster.clients.tracking": {"RemoteTracking": {"heard": "on_tracked_keys", "take": "on_invalidate"}},
     "cluster_state.leader_actions": {"GroupView": {"heard": "reachable"}, "Policy": {"level_entries": "max_lag_entries"}},
     "cluster_state.ring_actions": {"RingView": {"away_seconds": "down_seconds", "heard": "reachable"}},
     "cluster_state.state": {

@@ -1,4 +1,4 @@
-"""The nodes that this node has agreed to as founders of its cluster (`hypercache.cluster.bootstrap`)."""
+"""The nodes that this node has agreed to as founders of its cluster (`hypercache.cluster.nodes.bootstrap`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``parameters.json``: a member's copy of the cluster-wide values from CONFIG SET (`hypercache.cluster.overrides`)."""
+"""``parameters.json``: a member's copy of the cluster-wide values from CONFIG SET (`hypercache.cluster.clients.overrides`)."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.cluster.member_commands import member_facts
+from hypercache.cluster.clients.member_commands import member_facts
 from hypercache.cluster_state.sharding import sharding_of
 from hypercache.cluster_state.state import Use
 from hypercache.raft_stores.named_stores import await_switch, request_of, sharding_facts
@@ -21,7 +21,7 @@ from hypercache.store.eviction import NO_EVICTION
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.cluster.observer import ClusterObserver
+    from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.cluster_state.state import ControlState
     from hypercache.proxy.any_node import AnyNode
     from hypercache.resp.contracts import Barrier

@@ -197,7 +197,7 @@ class Router(Protocol):
 
 
 class Barrier(Protocol):
-    """Waits for the other nodes and proxies. Implemented by `hypercache.cluster.barrier.ClusterBarrier`."""
+    """Waits for the other nodes and proxies. Implemented by `hypercache.cluster.clients.barrier.ClusterBarrier`."""
 
     @property
     def has_peers(self) -> bool:
@@ -212,7 +212,7 @@ class Barrier(Protocol):
 
 
 class ReplyFence(Protocol):
-    """Confirms replies after a stall or a long script. Implemented by `hypercache.cluster.reply_fence.ReplyFence`."""
+    """Confirms replies after a stall or a long script. Implemented by `hypercache.cluster.fences.reply_fence.ReplyFence`."""
 
     def script_ended(self, seconds: float) -> None:
         """Note the end of a script that was suspended for ``seconds``."""
@@ -225,7 +225,7 @@ class ReplyFence(Protocol):
 
 
 class Overrides(Protocol):
-    """The cluster-wide values from CONFIG SET. Implemented by `hypercache.cluster.overrides.ClusterOverrides`."""
+    """The cluster-wide values from CONFIG SET. Implemented by `hypercache.cluster.clients.overrides.ClusterOverrides`."""
 
     def all(self) -> Mapping[str, str]:
         """Return the values by parameter name."""
@@ -275,7 +275,7 @@ class NamedStores(Protocol):
 
 
 class AutoSharding(Protocol):
-    """Unshards stores on demand. `hypercache.cluster.auto_sharding.AutoSharding` implements and documents it."""
+    """Unshards stores on demand. `hypercache.cluster.clients.auto_sharding.AutoSharding` implements and documents it."""
 
     def records(self, session: Session, store: StoreLike) -> bool: ...
     def delays_scripts(self, session: Session, store: StoreLike) -> bool: ...

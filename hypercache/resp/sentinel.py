@@ -69,7 +69,7 @@ class Quorum(msgspec.Struct, frozen=True):
 
 
 class Monitored(Protocol):
-    """The cluster that a Sentinel reports on. Implemented by `hypercache.cluster.monitored.MonitoredCluster`."""
+    """The cluster that a Sentinel reports on. Implemented by `hypercache.cluster.clients.monitored.MonitoredCluster`."""
 
     @property
     def own_id(self) -> int:

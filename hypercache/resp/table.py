@@ -132,8 +132,8 @@ class Command(msgspec.Struct):
         shares: for a command on all slots of a store, returns the first scatter-gather step.
         flushes: whether it flushes one ``store`` or ``all`` stores, on all nodes.
         cluster_wide: whether it concerns cluster-wide state, so that any node can serve it.
-        wants: returns the feature (`hypercache.cluster.features.FEATURES`) that the cluster must support for a request to run,
-            empty for none. None if no request needs one. The default for writes to collections and streams is ``TYPES``.
+        wants: returns the feature (`hypercache.cluster.control.features.FEATURES`) that the cluster must support for a request to
+            run, empty for none. None if no request needs one. The default for writes to collections and streams is ``TYPES``.
         belongs: ACL categories in addition to those implied by ``flags``. If set, they replace the category of ``group``.
         categories: all of its ACL categories (`hypercache.resp.metadata.categories`).
         channels: the arguments that are checked as channels instead of keys: the first (``publish``), all (``subscribe``), or all

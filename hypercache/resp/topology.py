@@ -41,7 +41,7 @@ class TopologyLink(msgspec.Struct, frozen=True):
 
 
 class Topology(Protocol):
-    """Slot ownership. Implemented by `hypercache.cluster.topology.ClusterTopology` and `StandaloneTopology`."""
+    """Slot ownership. Implemented by `hypercache.cluster.clients.topology.ClusterTopology` and `StandaloneTopology`."""
 
     @property
     def own_id(self) -> int:

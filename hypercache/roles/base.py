@@ -27,7 +27,7 @@ from hypercache.store import built_in_policies
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hypercache.cluster.observer import ClusterObserver
+    from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.config import Settings
     from hypercache.store import Keyspace
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from hypercache.cluster.dialer import Dialer
+from hypercache.cluster.links.dialer import Dialer
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import format_address

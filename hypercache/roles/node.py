@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from hypercache.admin.dashboard.events import EventLog
 from hypercache.admin.http import admin_site
-from hypercache.cluster.history import founding_wait
+from hypercache.cluster.nodes.history import founding_wait
 from hypercache.errors import StorageError
 from hypercache.interfaces import ILoader
 from hypercache.limits import (

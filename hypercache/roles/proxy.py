@@ -10,7 +10,7 @@ from twisted.internet.defer import ensureDeferred, inlineCallbacks
 from twisted.logger import Logger
 
 from hypercache.admin.http import admin_site
-from hypercache.cluster.observer import ClusterObserver
+from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.addresses import parse_address

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 
 from hypercache.admin.http import admin_site
-from hypercache.cluster.observer import ClusterObserver
+from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage

@@ -623,7 +623,7 @@ class Router:
             self._retries.add(wait, partial(self._retry, session, tasks))
 
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
-        # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).
+        # A command that waited ahead of these may have stalled this node (`hypercache.cluster.fences.stall_fence`).
         session.keyspace.before_advance()
         blocking = [task for task in tasks if task.entry.blocks is not None]
         if blocking and (session.closing or session.is_disconnected()):

@@ -87,7 +87,7 @@ class Capability(IntFlag):
     RELAY = 1 << 15
     """Relays the links of other nodes, and accepts relayed links."""
 
-    # The features of level 3 share a bit, and later ones have none (`hypercache.cluster.features`).
+    # The features of level 3 share a bit, and later ones have none (`hypercache.cluster.control.features`).
     # Bits 16 to 31 belong to plug-ins.
     BARRIERS = DRAINING
     """Understands Barrier and ParameterOverrides, and accepts ClusterState and Interests above 64 KiB."""

@@ -10,7 +10,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.threads import deferToThread
 
 from hypercache import Node
-from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster.control.control_plane import ControlPlane
 from tests.net.sockets import until
 
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from hypercache.admin.health import assess
 from hypercache.cli import main
-from hypercache.cluster.history import History
+from hypercache.cluster.nodes.history import History
 from hypercache.cluster_state.commands import CreateStore
 
 if TYPE_CHECKING:

@@ -13,14 +13,14 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hypercache.changes.apply import Applier
-from hypercache.cluster.bootstrap import Bootstrap
-from hypercache.cluster.control_plane import ControlPlane
-from hypercache.cluster.dialer import Dialer
-from hypercache.cluster.handlers import membership_handlers
-from hypercache.cluster.heartbeats import Heartbeats
-from hypercache.cluster.members import NodeFacts
-from hypercache.cluster.membership import Membership
-from hypercache.cluster.observer import ClusterObserver
+from hypercache.cluster.control.control_plane import ControlPlane
+from hypercache.cluster.control.observer import ClusterObserver
+from hypercache.cluster.links.dialer import Dialer
+from hypercache.cluster.links.heartbeats import Heartbeats
+from hypercache.cluster.nodes.bootstrap import Bootstrap
+from hypercache.cluster.nodes.handlers import membership_handlers
+from hypercache.cluster.nodes.members import NodeFacts
+from hypercache.cluster.nodes.membership import Membership
 from hypercache.cluster_state.commands import decode_outcome, proposal
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.config import ReplicationSettings, load_settings

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock
 
-from hypercache.cluster.data_plane import DataPlane
-from hypercache.cluster.reconciler import Reconciler
+from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import AddMember, FoundCluster, Outcome, decode_outcome, proposal
 from hypercache.cluster_state.entries import split_entry, with_time_and_seed
 from hypercache.cluster_state.leader_actions import Policy

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from hypercache.cluster.members import CAPABILITIES
+from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.commands import AddMember, CreateStore, proposal
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import sharding_of

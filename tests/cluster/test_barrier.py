@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
-from hypercache.cluster.barrier import ClusterBarrier
-from hypercache.cluster.confirmed_log import ConfirmedLog
+from hypercache.cluster.clients.barrier import ClusterBarrier
+from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.errors import LinkLostError
 from hypercache.limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS
 from hypercache.wire import Capability, NodeType

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.cluster.failure_detector import FailureDetector, phi_of
+from hypercache.cluster.nodes.failure_detector import FailureDetector, phi_of
 from hypercache.limits import SUSPICION_WINDOW_COUNT
 
 NODE = 7

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.cli.status import feature_level_lines
-from hypercache.cluster import features
-from hypercache.cluster.features import FEATURES, Feature, FeatureGate, unsupported_features
-from hypercache.cluster.member_commands import MemberCommands
-from hypercache.cluster.members import CAPABILITIES
+from hypercache.cluster.clients.member_commands import MemberCommands
+from hypercache.cluster.control import features
+from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate, unsupported_features
+from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, Code, RaiseFeatureLevel
 from hypercache.cluster_state.feature_level import cluster_level, level_of_bits
@@ -217,7 +217,9 @@ def test_a_link_to_an_older_node_is_closed_when_the_level_rises(net: Network) ->
 def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     (node,) = cluster(net, 1, announces={**OLD, "capabilities": SECOND_BITS})
     with monkeypatch.context() as older_leader:
-        older_leader.setattr("hypercache.cluster.admission.recorded_capabilities", lambda announced, _: announced.capabilities)
+        older_leader.setattr(
+            "hypercache.cluster.nodes.admission.recorded_capabilities", lambda announced, _: announced.capabilities
+        )
         proxy = net.node(8, follows=NodeKind.PROXY, join=(node,), announces={"max_feature_level": 2})
         net.until(lambda: proxy.cluster_state.version)
         proxy = restarted(net, proxy, node, {"max_feature_level": 2}, follows=NodeKind.PROXY)

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from hypercache.cluster.features import FEATURES, FeatureGate, unsupported_features
-from hypercache.cluster.members import CAPABILITIES
+from hypercache.cluster.control.features import FEATURES, FeatureGate, unsupported_features
+from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind
 from hypercache.plugin_loader.validation import PLUGIN_CAPABILITIES
 from hypercache.resp import Session, built_in_commands

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.cluster.history import History
+from hypercache.cluster.nodes.history import History
 from hypercache.cluster_state.commands import CreateStore
 from hypercache.limits import FOUNDING_WAIT_SECONDS
 from hypercache.wire.messages import NONCE_BYTES

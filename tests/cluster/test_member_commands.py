@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.cluster.member_commands import MemberCommands
+from hypercache.cluster.clients.member_commands import MemberCommands
 from hypercache.resp.definitions import MemberFacts
 from hypercache.wire import NodeType
 from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse

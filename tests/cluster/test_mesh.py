@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import xxhash
 
-from hypercache.cluster.dialer import Reconnector
+from hypercache.cluster.links.dialer import Reconnector
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, VNODES_COUNT
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import HashRingUpdate, Heartbeat, Hello, NodeJoinRequest, NodeJoinResponse, RingNode

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from twisted.logger import LogLevel, globalLogPublisher
 
-from hypercache.cluster.members import NodeFacts
-from hypercache.cluster.membership import Membership
-from hypercache.cluster.observer import ClusterObserver
+from hypercache.cluster.control.observer import ClusterObserver
+from hypercache.cluster.nodes.members import NodeFacts
+from hypercache.cluster.nodes.membership import Membership
 from hypercache.cluster_state.commands import CreateStore, SetUser, SetWeight
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, encode_state
 from hypercache.errors import ConfigurationError

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from msgspec.structs import asdict
 
-from hypercache.cluster.overrides import ClusterOverrides
+from hypercache.cluster.clients.overrides import ClusterOverrides
 from hypercache.config import EncodingSettings
 from hypercache.errors import CommandError
 from hypercache.persistence.overrides import FILE_NAME, OverridesFile

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 from twisted.internet.task import Clock
 
-from hypercache.cluster.data_plane import DataPlane
-from hypercache.cluster.handlers import plan_handler
-from hypercache.cluster.plan_reports import PlanReports
+from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.control.plan_reports import PlanReports
+from hypercache.cluster.nodes.handlers import plan_handler
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.cluster_state.state import ControlState, Member, Plan, RingMember

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.logger import LogLevel, globalLogPublisher
 
-from hypercache.cluster.reconciler import Reconciler
+from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import (
     AddMember,
     Code,
@@ -304,7 +304,7 @@ def test_pending_membership_change_logs_no_warnings() -> None:
         net.until(lambda: len(net.voters()) == 3)
     finally:
         globalLogPublisher.removeObserver(observe)
-    own = [each for each in events if each["log_namespace"] == "hypercache.cluster.reconciler"]
+    own = [each for each in events if each["log_namespace"] == "hypercache.cluster.control.reconciler"]
     assert own
     assert [each for each in own if each["log_level"] is not LogLevel.info] == []
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from hypercache.cluster.recovered_users import last_users
+from hypercache.cluster.control.recovered_users import last_users
 from hypercache.cluster_state.commands import ChangeUsers, CreateStore, UserChange, proposal
 from hypercache.cluster_state.state import ControlState, encode_state
 from hypercache.persistence.raft.log import Recovered

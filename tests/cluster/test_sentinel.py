@@ -7,7 +7,7 @@ import re
 import hiredis
 import pytest
 
-from hypercache.cluster.pubsub import ClusterPubSub
+from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.pubsub.channels import CHANNEL

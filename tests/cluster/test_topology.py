@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from hypercache.cluster.topology import ClusterTopology
+from hypercache.cluster.clients.topology import ClusterTopology
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, RingMember
 from hypercache.replication.ring_view import RingView
 

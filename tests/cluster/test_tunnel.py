@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.internet.testing import AccumulatingProtocol
 
-from hypercache.cluster.tunnel import Tunnel
+from hypercache.cluster.links.tunnel import Tunnel
 from hypercache.limits import TUNNEL_WINDOW_BYTES
 from hypercache.net.addresses import RelayedAddress
 from hypercache.wire.codes import RelayKind

@@ -6,7 +6,7 @@ import random
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.cluster.tracking import RemoteTracking
+from hypercache.cluster.clients.tracking import RemoteTracking
 from hypercache.limits import MAX_FRAME_BYTES
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.circuit_breaker import CircuitBreakers

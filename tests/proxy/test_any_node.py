@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypercache.cluster.observer import ClusterObserver
+from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.cluster_state.state import ControlState, Level, Member, MemberState, NodeKind, StoreDefinition
 from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS

@@ -13,7 +13,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from hypercache import Node
-from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.core import COMPILED, REASON
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.net.layers.stack import FrameLayer

@@ -9,7 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hypercache import Node
 from hypercache.admin.prometheus import Exposition
-from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.core import COMPILED, REASON
 from hypercache.net.tls import transport
 from hypercache.roles.wiring import compiled_paths

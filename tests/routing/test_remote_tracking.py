@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.cluster.tracking import RemoteTracking
+from hypercache.cluster.clients.tracking import RemoteTracking
 from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import NIL3, OK, bulk

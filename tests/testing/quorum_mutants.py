@@ -8,7 +8,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
-from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster_state import ring_actions
 from hypercache.replication.quorum import store as quorum_store
 from hypercache.replication.quorum.group_writer import GroupWriter

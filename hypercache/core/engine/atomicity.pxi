@@ -1,4 +1,4 @@
-# Finds the commands that `hypercache.cluster.auto_sharding` must see, and leaves them to Python. The compiled counterpart of
+# Finds the commands that `hypercache.cluster.clients.auto_sharding` must see, and leaves them to Python. The compiled counterpart of
 # `hypercache.resp.execution.atomicity`.
 
 cdef enum:

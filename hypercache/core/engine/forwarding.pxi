@@ -613,7 +613,7 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
 
 
 cdef inline bint awaits_messages(SharedState core, int op) except -1:
-    """Return whether Python must delay the forwarding of a command (`hypercache.cluster.publish_order`)."""
+    """Return whether Python must delay the forwarding of a command (`hypercache.cluster.clients.publish_order`)."""
     return op >= 0 and core.may_publish[op] and core.fan_out.channels.is_unconfirmed
 
 

@@ -1,4 +1,4 @@
-"""Sends prepared frames from a thread while the reactor is late (`hypercache.cluster.busy_connections`).
+"""Sends prepared frames from a thread while the reactor is late (`hypercache.cluster.links.busy_connections`).
 
 This implementation needs the GIL, which Python code releases regularly. Compiled commands do not, so a node with the compiled core
 uses `hypercache/core/peers/busy_sender.pxi`.

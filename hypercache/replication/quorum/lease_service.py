@@ -36,7 +36,7 @@ _RETRY_FRACTION: Final = 0.25
 
 
 class Log(Protocol):
-    """The part of `hypercache.cluster.control_plane.ControlPlane` that leases use."""
+    """The part of `hypercache.cluster.control.control_plane.ControlPlane` that leases use."""
 
     @property
     def leads(self) -> bool:

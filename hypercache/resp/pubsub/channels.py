@@ -50,7 +50,8 @@ class Channels:
         # The number of messages sent to other nodes that must stay in order, and whether some may not have arrived yet.
         self.sent_count = 0
         self.is_unconfirmed = False
-        # Calls back, possibly at once, once they have arrived, except those on the given link (`hypercache.cluster.publish_order`).
+        # Calls back, possibly at once, once they have arrived, except those on the given link
+        # (`hypercache.cluster.clients.publish_order`).
         self.after_delivery: Callable[[Any, Callable[[], None]], None] = lambda link, done: done()
         # Returns True if a channel has remote subscribers. `forget` is called when the result changes.
         self.has_remote_subscribers: Callable[[int, bytes], bool] = lambda kind, channel: False

@@ -3,7 +3,7 @@
 A client that reads a key gets one invalidation at the key's next change. The table has a key limit; above it, the oldest keys are
 invalidated. Clients in broadcast mode get invalidations for all keys with their prefixes, and their reads are not recorded.
 
-`hypercache.replication.tracking` reports changes in local stores, and `hypercache.cluster.tracking` those on other nodes.
+`hypercache.replication.tracking` reports changes in local stores, and `hypercache.cluster.clients.tracking` those on other nodes.
 """
 
 from __future__ import annotations

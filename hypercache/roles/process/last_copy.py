@@ -13,7 +13,7 @@ from hypercache.limits import LAST_COPY_ABSENT_SECONDS, LAST_COPY_POLL_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.cluster_state.state import ControlState, Member
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink

@@ -14,7 +14,7 @@ from hypercache.resp import RequestParser, ServerContext, engine_for
 from hypercache.resp.session import internal_session
 
 if TYPE_CHECKING:
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream.replicator import RingReplicator
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster.bootstrap import check_bootstrap
+from hypercache.cluster.nodes.bootstrap import check_bootstrap
 from hypercache.config import ClusterSettings, Reading, Settings, names_in
 from hypercache.config.choices import choose
 from hypercache.errors import ConfigurationError

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.cluster.overrides import ClusterOverrides
+from hypercache.cluster.clients.overrides import ClusterOverrides
 from hypercache.errors import ConfigurationError
 from hypercache.limits import DRAIN_SECONDS, DRAIN_WORKERS_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in

@@ -11,15 +11,15 @@ from msgspec import convert
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
-from hypercache.cluster.bootstrap import Bootstrap
-from hypercache.cluster.busy_connections import BusyConnections
-from hypercache.cluster.control_plane import ControlPlane
-from hypercache.cluster.dialer import Dialer
-from hypercache.cluster.handlers import membership_handlers
-from hypercache.cluster.heartbeats import Heartbeats
-from hypercache.cluster.members import CAPABILITIES, NodeFacts
-from hypercache.cluster.membership import Membership
-from hypercache.cluster.relay import Relays
+from hypercache.cluster.control.control_plane import ControlPlane
+from hypercache.cluster.links.busy_connections import BusyConnections
+from hypercache.cluster.links.dialer import Dialer
+from hypercache.cluster.links.heartbeats import Heartbeats
+from hypercache.cluster.links.relay import Relays
+from hypercache.cluster.nodes.bootstrap import Bootstrap
+from hypercache.cluster.nodes.handlers import membership_handlers
+from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
+from hypercache.cluster.nodes.membership import Membership
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS, LINK_OVERDUE_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.hmac import SharedKeyProvider
@@ -49,8 +49,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from hypercache.changes.apply import Applier
-    from hypercache.cluster.members import LinkWatcher
-    from hypercache.cluster.observer import ClusterObserver
+    from hypercache.cluster.control.observer import ClusterObserver
+    from hypercache.cluster.nodes.members import LinkWatcher
     from hypercache.config import ClusterSettings, Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer

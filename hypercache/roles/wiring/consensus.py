@@ -6,10 +6,10 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from hypercache.cluster.confirmed_log import ConfirmedLog
-from hypercache.cluster.control_plane import ControlPlane
-from hypercache.cluster.features import FeatureGate
-from hypercache.cluster.member_commands import MemberCommands
+from hypercache.cluster.clients.confirmed_log import ConfirmedLog
+from hypercache.cluster.clients.member_commands import MemberCommands
+from hypercache.cluster.control.control_plane import ControlPlane
+from hypercache.cluster.control.features import FeatureGate
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.errors import StorageError
 from hypercache.net.auth.users_file import UsersFile

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.cluster.pubsub import ClusterPubSub
-from hypercache.cluster.tracking import RemoteTracking
+from hypercache.cluster.clients.pubsub import ClusterPubSub
+from hypercache.cluster.clients.tracking import RemoteTracking
 
 if TYPE_CHECKING:
-    from hypercache.cluster.barrier import ClusterBarrier
-    from hypercache.cluster.pubsub import PrefixInterest
+    from hypercache.cluster.clients.barrier import ClusterBarrier
+    from hypercache.cluster.clients.pubsub import PrefixInterest
     from hypercache.resp import ServerContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
 

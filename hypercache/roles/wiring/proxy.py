@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from hypercache.cluster.auto_sharding import AutoSharding
-from hypercache.cluster.barrier import ClusterBarrier
+from hypercache.cluster.clients.auto_sharding import AutoSharding
+from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster_state.sharding import affects_sharding, needs_majority
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
@@ -30,7 +30,7 @@ from hypercache.wire.messages import Barrier, Invalidate
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.cluster.observer import ClusterObserver
+    from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp import ServerContext
     from hypercache.resp.table import CommandTable

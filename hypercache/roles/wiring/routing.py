@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.cluster.auto_sharding import AutoSharding
-from hypercache.cluster.majority_fence import MajorityFence
-from hypercache.cluster.monitored import MonitoredCluster
-from hypercache.cluster.reply_fence import ReplyFence
-from hypercache.cluster.stall_fence import StallFence
-from hypercache.cluster.topology import ClusterTopology
+from hypercache.cluster.clients.auto_sharding import AutoSharding
+from hypercache.cluster.clients.monitored import MonitoredCluster
+from hypercache.cluster.clients.topology import ClusterTopology
+from hypercache.cluster.fences.majority_fence import MajorityFence
+from hypercache.cluster.fences.reply_fence import ReplyFence
+from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.limits import SUSPICION_PAUSE_SECONDS
 from hypercache.net.endpoints import endpoint_string
 from hypercache.net.peers.handlers import OneWayHandler
@@ -31,8 +31,8 @@ from hypercache.wire.messages import Invalidate
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.cluster.barrier import ClusterBarrier
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.clients.barrier import ClusterBarrier
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.raft_stores.named_stores import ClusterStores

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.apply import Applier
-from hypercache.cluster.data_plane import DataPlane
+from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding, needs_leader, needs_majority
 from hypercache.cluster_state.state import ControlState
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.cluster_state.commands import ConfirmFailover
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink

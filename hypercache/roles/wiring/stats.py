@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.traffic import Traffic
-from hypercache.cluster.raft_stats import raft_metrics
+from hypercache.cluster.control.raft_stats import raft_metrics
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.metrics import links_by_state
 from hypercache.net.reactor.idle import idle_detector_of
@@ -23,7 +23,7 @@ from hypercache.version import __version__
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication

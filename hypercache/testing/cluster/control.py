@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.testing.cluster.raft_log import GroupMember, SimulatedLog
 
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-    from hypercache.cluster.data_plane import DataPlane
-    from hypercache.cluster.reconciler import Reconciler
+    from hypercache.cluster.control.data_plane import DataPlane
+    from hypercache.cluster.control.reconciler import Reconciler
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
 
-from hypercache.cluster.barrier import ClusterBarrier
-from hypercache.cluster.member_commands import MemberCommands
+from hypercache.cluster.clients.barrier import ClusterBarrier
+from hypercache.cluster.clients.member_commands import MemberCommands
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from hypercache.cluster.members import CAPABILITIES
+from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.commands import AddMember
 from hypercache.cluster_state.sharding import anchor_slot
 from hypercache.cluster_state.state import NodeKind

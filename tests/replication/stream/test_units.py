@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import ensureDeferred
 
-from hypercache.cluster.members import CAPABILITIES, NodeFacts
+from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS, HANDOVER_MAX_SECONDS
 from hypercache.net.peers import fast_path
 from hypercache.raft_stores.command_replay import Replayer

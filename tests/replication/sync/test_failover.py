@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from hypercache.cluster.reconciler import Reconciler
+from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.cluster.pubsub import ClusterPubSub
+from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN
 from hypercache.resp.session import Session
 from hypercache.wire.messages import Interest, Interests

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from hypercache.cluster.members import Member
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.members import Member
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.auth.credentials import NodeCredential
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.epoll import EpollReactor

@@ -10,7 +10,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
-from hypercache.cluster.dialer import Reconnector
+from hypercache.cluster.links.dialer import Reconnector
 from hypercache.errors import LinkLostError
 from hypercache.limits import INCUMBENT_SILENCE_SECONDS, LINK_LINGER_SECONDS
 from hypercache.net.peers.lifecycle import LinkState

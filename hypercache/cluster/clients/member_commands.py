@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.wire.messages import NodeLeaveResponse
 
 _log = Logger()

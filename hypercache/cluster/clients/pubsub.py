@@ -2,15 +2,16 @@
 
 Each node sends its subscriber counts per channel and pattern to all other nodes. Messages therefore go only to nodes with
 subscribers, and PUBLISH can return the number of receivers. A node delivers a received message to its own clients and never
-forwards it. A subscription is confirmed to its client after a barrier (`hypercache.cluster.barrier`), when all nodes know it.
+forwards it. A subscription is confirmed to its client after a barrier (`hypercache.cluster.clients.barrier`), when all nodes know
+it.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.cluster.barrier import serves_clients
-from hypercache.cluster.publish_order import PublishOrder
+from hypercache.cluster.clients.barrier import serves_clients
+from hypercache.cluster.clients.publish_order import PublishOrder
 from hypercache.limits import SMALL_MESSAGE_BYTES
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob

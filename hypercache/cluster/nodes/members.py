@@ -109,7 +109,7 @@ class LinkWatcher(Protocol):
 
 
 class MembershipAuthority(Protocol):
-    """The authority on membership, backed by the committed cluster state (see `hypercache.cluster.admission`)."""
+    """The authority on membership, backed by the committed cluster state (see `hypercache.cluster.nodes.admission`)."""
 
     @property
     def state(self) -> ControlState:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.cluster.barrier import serves_clients
+from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.errors import CommandError
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.overrides import SavedOverrides

@@ -15,8 +15,8 @@ from hypercache.wire.messages import HashRingQuery, HashRingUpdate, NodeJoinRequ
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.cluster.admission import Admission
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.admission import Admission
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.factory import PeerContext
 
 

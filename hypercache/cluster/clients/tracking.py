@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.cluster.pubsub import send_interests
+from hypercache.cluster.clients.pubsub import send_interests
 from hypercache.resp.pubsub.channels import PREFIX
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.wire.codes import Capability

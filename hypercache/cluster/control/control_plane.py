@@ -12,18 +12,18 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
-from hypercache.cluster.admission import Admission
-from hypercache.cluster.boot_barrier import BootBarrier
-from hypercache.cluster.bootstrap import check_bootstrap
-from hypercache.cluster.data_plane import DataPlane
-from hypercache.cluster.failure_detector import FailureDetector
-from hypercache.cluster.handlers import leave_handler, plan_handler
-from hypercache.cluster.history import founding_wait
-from hypercache.cluster.leader_log import LeaderLog
-from hypercache.cluster.raft_stats import group_status
-from hypercache.cluster.reconciler import Reconciler
-from hypercache.cluster.recovered_users import last_state
-from hypercache.cluster.state_push import StatePusher
+from hypercache.cluster.control.boot_barrier import BootBarrier
+from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.control.leader_log import LeaderLog
+from hypercache.cluster.control.raft_stats import group_status
+from hypercache.cluster.control.reconciler import Reconciler
+from hypercache.cluster.control.recovered_users import last_state
+from hypercache.cluster.control.state_push import StatePusher
+from hypercache.cluster.nodes.admission import Admission
+from hypercache.cluster.nodes.bootstrap import check_bootstrap
+from hypercache.cluster.nodes.failure_detector import FailureDetector
+from hypercache.cluster.nodes.handlers import leave_handler, plan_handler
+from hypercache.cluster.nodes.history import founding_wait
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.feature_level import level_refusal, recorded_capabilities
 from hypercache.cluster_state.leader_actions import Policy
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.cluster_state.feature_level import Announcement
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from hypercache.cluster.members import is_intact_member
+from hypercache.cluster.nodes.members import is_intact_member
 from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, decode_state
 from hypercache.errors import MalformedMessageError
 from hypercache.net.peers.handlers import OneWayHandler
@@ -21,7 +21,7 @@ from hypercache.wire.messages import ClusterState, NodeJoinRequest, NodeJoinResp
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.persistence.identity import Identity
 
@@ -29,7 +29,7 @@ _log = Logger()
 
 
 class ClusterObserver:
-    """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.members.MembershipAuthority`."""
+    """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.nodes.members.MembershipAuthority`."""
 
     def __init__(self, identity: Identity, left: Callable[[], None] = lambda: None) -> None:
         self.state = ControlState()  # the latest state received; empty at first

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from hypercache.cluster.members import announcement_of, is_intact_member
+from hypercache.cluster.nodes.members import announcement_of, is_intact_member
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
 from hypercache.cluster_state.feature_level import cluster_level, recorded_capabilities
 from hypercache.cluster_state.state import ControlState, MemberState, format_node
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.data_plane import DataPlane
+    from hypercache.cluster.control.data_plane import DataPlane
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.persistence.identity import Identity
 
@@ -33,7 +33,7 @@ _LACKS_DATABASE_RULES: Final = "its release cannot enforce the ACL rule db=; upg
 
 
 class AdmissionPlane(Protocol):
-    """The part of `hypercache.cluster.control_plane.ControlPlane` that admission control uses."""
+    """The part of `hypercache.cluster.control.control_plane.ControlPlane` that admission control uses."""
 
     @property
     def state(self) -> ControlState:
@@ -55,7 +55,7 @@ class AdmissionPlane(Protocol):
 
 
 class Admission:
-    """Adds and removes members. Implements `hypercache.cluster.members.MembershipAuthority`."""
+    """Adds and removes members. Implements `hypercache.cluster.nodes.members.MembershipAuthority`."""
 
     def __init__(self, plane: AdmissionPlane, max_nodes: int) -> None:
         self._plane = plane

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.majority_fence import MajorityFence
+    from hypercache.cluster.fences.majority_fence import MajorityFence
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.sync.groups import SyncGroups
 
@@ -32,7 +32,7 @@ _log = Logger()
 
 
 class Log(Protocol):
-    """The Raft log as the fence uses it; `hypercache.cluster.control_plane.ControlPlane` provides it."""
+    """The Raft log as the fence uses it; `hypercache.cluster.control.control_plane.ControlPlane` provides it."""
 
     @property
     def leader(self) -> int:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.protocol import PeerLink
 
 LOAD_MAX: Final = 10_000

@@ -1,7 +1,7 @@
 """Keeps a node from acknowledging writes that a failover has discarded while they ran (consistency.md, rule 6).
 
-`hypercache.cluster.stall_fence` guards the start of commands. This fence guards the replies of commands on ``async`` stores that
-were in progress during a stall or a long script. They are confirmed in three steps:
+`hypercache.cluster.fences.stall_fence` guards the start of commands. This fence guards the replies of commands on ``async`` stores
+that were in progress during a stall or a long script. They are confirmed in three steps:
 
 1. After a stall, the replicas acknowledge the changes.
 2. The node reads the Raft log linearizably.
@@ -33,8 +33,8 @@ from hypercache.limits import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.cluster.busy_connections import BusyConnections
-    from hypercache.cluster.stall_fence import Log, StallFence
+    from hypercache.cluster.fences.stall_fence import Log, StallFence
+    from hypercache.cluster.links.busy_connections import BusyConnections
     from hypercache.replication.ring_view import RingView
     from hypercache.resp.session import Session
     from hypercache.ring import View

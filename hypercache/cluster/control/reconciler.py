@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
 
-from hypercache.cluster.data_plane import DataPlane
-from hypercache.cluster.failure_detector import FailureDetector
-from hypercache.cluster.plan_reports import PlanReports
+from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.control.plan_reports import PlanReports
+from hypercache.cluster.nodes.failure_detector import FailureDetector
 from hypercache.cluster_state.commands import (
     AddMember,
     BeginPlan,

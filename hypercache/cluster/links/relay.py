@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.logger import Logger
 
-from hypercache.cluster.tunnel import Tunnel
+from hypercache.cluster.links.tunnel import Tunnel
 from hypercache.errors import HyperCacheError
 from hypercache.limits import RELAY_AFTER_HEARTBEATS_COUNT, RELAY_AFTER_SECONDS, RELAY_PIECE_BYTES, RELAY_PROBES_COUNT
 from hypercache.net.addresses import RelayedAddress
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.members import Member
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.members import Member
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.protocol import PeerLink
 
 _log = Logger()

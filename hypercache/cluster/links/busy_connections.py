@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from hypercache.cluster.members import announcement_of
+from hypercache.cluster.nodes.members import announcement_of
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import (
     BUSY_INTERVAL_SECONDS,
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
-    from hypercache.cluster.dialer import Dialer
+    from hypercache.cluster.links.dialer import Dialer
     from hypercache.net.peers.factory import PeerContext, PeerLink
 
 _log = Logger()

@@ -26,7 +26,7 @@ _log = Logger()
 
 
 class Group(Protocol):
-    """The Raft group as the fence uses it; `hypercache.cluster.control_plane.ControlPlane` provides it."""
+    """The Raft group as the fence uses it; `hypercache.cluster.control.control_plane.ControlPlane` provides it."""
 
     @property
     def state(self) -> ControlState:

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 
-from hypercache.cluster.barrier import ClusterBarrier
+from hypercache.cluster.clients.barrier import ClusterBarrier
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.wire.messages import Barrier
 
 

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hypercache.cluster.plan_reports import PlanStats
+    from hypercache.cluster.control.plan_reports import PlanStats
     from hypercache.cluster_state.commands import ConfirmFailover
 
 

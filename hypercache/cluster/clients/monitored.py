@@ -21,9 +21,9 @@ from hypercache.ring import NO_NODE
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from hypercache.cluster.barrier import ClusterBarrier
-    from hypercache.cluster.control_plane import ControlPlane
-    from hypercache.cluster.topology import ClusterTopology
+    from hypercache.cluster.clients.barrier import ClusterBarrier
+    from hypercache.cluster.clients.topology import ClusterTopology
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.replication.ring_view import RingView
     from hypercache.resp.session import Session
     from hypercache.ring import View

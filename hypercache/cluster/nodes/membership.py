@@ -2,7 +2,7 @@
 
 Members form a full mesh with one link per pair. A node dials its seed addresses and the members it has no link to. Of two links
 between the same nodes, the one with the higher boot number wins, then the one dialled by the node with the smaller id. A direct
-link replaces a relayed one (`hypercache.cluster.relay`).
+link replaces a relayed one (`hypercache.cluster.links.relay`).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ import xxhash
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
-from hypercache.cluster.connector import Connector, build_join_request
-from hypercache.cluster.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
-from hypercache.cluster.history import History
-from hypercache.cluster.members import Member, MembershipAuthority, NodeFacts, announcement_of, hello_clock, node_hash
+from hypercache.cluster.links.connector import Connector, build_join_request
+from hypercache.cluster.nodes.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
+from hypercache.cluster.nodes.history import History
+from hypercache.cluster.nodes.members import Member, MembershipAuthority, NodeFacts, announcement_of, hello_clock, node_hash
 from hypercache.cluster_state.feature_level import Announcement, level_refusal
 from hypercache.cluster_state.state import ControlState, format_node
 from hypercache.errors import ConfigurationError
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
-    from hypercache.cluster.dialer import Dialer
-    from hypercache.cluster.members import LinkWatcher
+    from hypercache.cluster.links.dialer import Dialer
+    from hypercache.cluster.nodes.members import LinkWatcher
     from hypercache.net.peers.factory import PeerLink
     from hypercache.persistence.identity import Identity
 
@@ -86,7 +86,7 @@ class Membership:
         self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that uses consensus
         self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
         self.greeted: Callable[[PeerLink, Hello | HelloReply], None] = lambda *_: None  # called with each authenticated Hello
-        self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.bootstrap`)
+        self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.nodes.bootstrap`)
         self.authority: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
         self._members: dict[int, Member] = {}

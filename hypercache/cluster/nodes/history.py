@@ -27,7 +27,7 @@ class History(NamedTuple):
     """A node's record of its cluster's origin."""
 
     clustered: bool  # whether the cluster has ever had a second member
-    # Identifies the founding; 0 if unknown. A node without a cluster sends its roster here (`hypercache.cluster.bootstrap`).
+    # Identifies the founding; 0 if unknown. A node without a cluster sends its roster here (`hypercache.cluster.nodes.bootstrap`).
     founding: int
 
     @classmethod

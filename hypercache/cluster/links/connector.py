@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
-from hypercache.cluster.dialer import Dialer, Reconnector
-from hypercache.cluster.duplicate_nodes import handle_duplicate_response
+from hypercache.cluster.links.dialer import Dialer, Reconnector
+from hypercache.cluster.nodes.duplicate_nodes import handle_duplicate_response
 from hypercache.errors import LinkLostError, PassingError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS
 from hypercache.net.addresses import format_address, parse_address
@@ -18,8 +18,8 @@ from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.cluster.members import Member
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.nodes.members import Member
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.factory import PeerLink
 
 _log = Logger()

@@ -9,7 +9,7 @@ from hypercache.cluster_state.report import GroupStatus
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from hypercache.cluster.reconciler import Reconciler
+    from hypercache.cluster.control.reconciler import Reconciler
     from hypercache.cluster_state.state import ControlState
     from hypercache.raft_driver.driver import Consensus
 

@@ -18,7 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, ensur
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.cluster.history import History
+from hypercache.cluster.nodes.history import History
 from hypercache.errors import ConfigurationError
 from hypercache.limits import BOOTSTRAP_ROUND_SECONDS, JOIN_TIMEOUT_SECONDS, SEED_REFRESH_SECONDS
 from hypercache.persistence.founders import Founders
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from hypercache.cluster.dialer import Dialer
-    from hypercache.cluster.membership import Membership
+    from hypercache.cluster.links.dialer import Dialer
+    from hypercache.cluster.nodes.membership import Membership
     from hypercache.config import ClusterSettings
     from hypercache.net.peers.factory import PeerLink
     from hypercache.wire.messages import Hello, HelloReply

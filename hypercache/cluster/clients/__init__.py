@@ -1,0 +1,1 @@
+"""What clients see of the cluster: topology, pub/sub, tracking, and commands that act on all members."""

@@ -1,0 +1,1 @@
+"""Links between members: dialing, heartbeats, relays and busy reports."""

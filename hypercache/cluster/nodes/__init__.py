@@ -1,0 +1,1 @@
+"""Which nodes are members: the member table, admission, founding and failure detection."""
