@@ -95,9 +95,8 @@ def makeService(options: Options) -> IService:
     """Return the service of the chosen role."""
     block_signals()
     # Imported late: a node's modules take half a second to import, which --help should not pay.
-    from twisted.internet import reactor
-
     from hypercache.net.reactor.epoll import epoll_reactor
+    from hypercache.net.reactor.interfaces import installed_reactor
     from hypercache.net.tracing import mark_traced
     from hypercache.roles.process.launch import Launch
     from hypercache.roles.process.tuning import stop_once, use_monotonic_clock
@@ -106,6 +105,7 @@ def makeService(options: Options) -> IService:
     given: NodeOptions = options.subOptions
     reading: Reading = given["settings"]
     name = options.subCommand or "node"
+    reactor = installed_reactor()
     errors = validation_errors(reading, name, reactor)
     if errors:
         raise SystemExit("\n".join(f"hypercache: {problem}" for problem in errors))

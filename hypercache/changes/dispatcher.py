@@ -14,6 +14,8 @@ from hypercache.changes.journal import drain_journal
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.outbox import Change
     from hypercache.store import Keyspace, Store
 
@@ -74,7 +76,7 @@ class Changes:
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
     """
 
-    def __init__(self, keyspace: Keyspace, clock: Any) -> None:
+    def __init__(self, keyspace: Keyspace, clock: IReactorTime) -> None:
         self._keyspace = keyspace
         self._clock = clock
         self._sinks: list[Sink] = []

@@ -59,12 +59,11 @@ def validate(file: str, role: str) -> None:
     Exits with 1 if a node could not start with it.
     """
     # Imported late: this loads all of a node's modules, which other commands do not need.
-    from twisted.internet import reactor
-
+    from hypercache.net.reactor.interfaces import installed_reactor
     from hypercache.roles.settings.validation import validation_errors, validation_warnings
 
     reading = read_settings(file, environment=os.environ)
-    errors = validation_errors(reading, role, reactor)
+    errors = validation_errors(reading, role, installed_reactor())
     for line in (*reading.remarks, *errors):
         click.echo(line, err=True)
     if errors:

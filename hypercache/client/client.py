@@ -19,12 +19,14 @@ from hypercache.client.subscriptions import Handler, Subscriptions
 from hypercache.client.transactions import Transaction, TransactionRequest
 from hypercache.errors import CommandError, ConfigurationError, HyperCacheError
 from hypercache.limits import CLIENT_TIMEOUT_SECONDS
+from hypercache.net.reactor.interfaces import installed_reactor
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import TracebackType
 
     from hypercache.client.connection import Argument, Connection
+    from hypercache.net.reactor.interfaces import IReactor
 
 
 class Client(Commands):
@@ -65,10 +67,10 @@ class Client(Commands):
         timeout: float = CLIENT_TIMEOUT_SECONDS,
         near_cache: int = 0,
         repeat_writes: bool = True,
-        reactor: Any = None,
+        reactor: IReactor | None = None,
     ) -> None:
         if reactor is None:
-            from twisted.internet import reactor
+            reactor = installed_reactor()
         if timeout <= 0:
             raise ConfigurationError(f"timeout = {timeout!r}: must be a positive number of seconds")
         parsed = parse_servers(*(servers or ("localhost",)))

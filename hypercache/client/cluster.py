@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterator
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.client.command_info import CommandTable
     from hypercache.client.connection import Connection
     from hypercache.client.connector import Connector
@@ -38,7 +40,7 @@ class Cluster:
         seeds: tuple[Address, ...],
         connector: Connector,
         command_table: CommandTable,
-        clock: Any,
+        clock: IReactorTime,
         rng: random.Random,
         *,
         on_connect: Callable[[Connection], None],

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.client.tls import ClientTLS
+    from hypercache.net.reactor.interfaces import IReactor
 
 _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
@@ -53,7 +54,7 @@ class Handshake(msgspec.Struct, frozen=True):
 class Connector:
     """Opens connections. ``timeout`` limits connecting plus the handshake, in seconds. ``tls`` is None for plain TCP."""
 
-    def __init__(self, reactor: Any, greeting: Handshake, tls: ClientTLS | None, timeout: float) -> None:
+    def __init__(self, reactor: IReactor, greeting: Handshake, tls: ClientTLS | None, timeout: float) -> None:
         self._reactor = direct(reactor)
         self._greeting = greeting
         self._tls = tls

@@ -18,6 +18,8 @@ from hypercache.slots import slot_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.client.cluster import Cluster
     from hypercache.client.link import Link
     from hypercache.client.servers import Address
@@ -82,7 +84,7 @@ class Dispatcher:
         self,
         cluster: Cluster,
         command_table: CommandTable,
-        clock: Any,
+        clock: IReactorTime,
         timeout: float,
         run_at: Callable[[Address, RoutedRequest], Coroutine[Deferred[Any], Any, Any]],
         *,

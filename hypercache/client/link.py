@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.client.connection import Connection
@@ -29,7 +30,7 @@ class Link:
         self,
         address: Address,
         open_: Callable[[], Deferred[Connection]],
-        clock: Any,
+        clock: IReactorTime,
         rng: random.Random,
         changed: Callable[[Link], None],
     ) -> None:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.client.cluster import Cluster
     from hypercache.client.connection import Connection
@@ -33,7 +34,7 @@ class ConnectionPool:
     """
 
     def __init__(
-        self, cluster: Cluster, connector: Connector, clock: Any, timeout: float, found: Callable[[], Awaitable[object]]
+        self, cluster: Cluster, connector: Connector, clock: IReactorTime, timeout: float, found: Callable[[], Awaitable[object]]
     ) -> None:
         self._cluster = cluster
         self._connector = connector

@@ -15,6 +15,8 @@ from hypercache.errors import CommandError, LinkLostError, UnreachableError
 if TYPE_CHECKING:
     import random
 
+    from twisted.internet.interfaces import IReactorTime
+
 
 Handler = Callable[[str, bytes], Awaitable[object] | object]
 """Called with the channel and the message; may be a coroutine function."""
@@ -29,7 +31,7 @@ class Subscriptions:
     ``open_`` connects to a server that receives all messages. ``timeout`` limits that, in seconds.
     """
 
-    def __init__(self, open_: Callable[[], Deferred[Connection]], clock: Any, rng: random.Random, timeout: float) -> None:
+    def __init__(self, open_: Callable[[], Deferred[Connection]], clock: IReactorTime, rng: random.Random, timeout: float) -> None:
         self._clock = clock
         self._timeout = timeout
         self._link = Link(("", 0), open_, clock, rng, self._on_link_change)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import ipaddress
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.endpoints import serverFromString
 
 from hypercache.config.saved_text import at_home
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import ANYWHERE, parse_address
+
+if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
 
 OFF: Final = "off"
 _LOOPBACK_NAMES: Final = frozenset(("localhost", "localhost.localdomain", "ip6-localhost"))
@@ -54,7 +57,7 @@ def _tcp(text: str, host: str, port: str, error_prefix: str) -> str:
     return f"{'tcp6' if ':' in host else 'tcp'}:{number}:interface={escaped}"
 
 
-def make_endpoint(setting: str, what: str, reactor: Any) -> Any:
+def make_endpoint(setting: str, what: str, reactor: IReactor) -> Any:
     """Return the `IStreamServerEndpoint` for a listen setting, or None for ``off``.
 
     ``what`` names the setting in errors.

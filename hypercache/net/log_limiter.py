@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
     from twisted.logger import Logger
 
 
@@ -19,7 +20,7 @@ class LogLimiter:
 
     __slots__ = ("_clock", "_count", "_log", "_what", "_window_end")
 
-    def __init__(self, log: Logger, clock: Any, what: str) -> None:
+    def __init__(self, log: Logger, clock: IReactorTime, what: str) -> None:
         self._log = log
         self._clock = clock
         self._what = what

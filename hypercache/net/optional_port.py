@@ -27,11 +27,13 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IConnector
     from twisted.python.failure import Failure
 
+    from hypercache.net.reactor.interfaces import IReactor
+
 _LOOPBACK: Final = ("127.0.0.1", "::1")
 _CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
-def offer_port(reactor: Any, host: str, port: int, release: Callable[[], Coroutine[Any, Any, None]]) -> Any:
+def offer_port(reactor: IReactor, host: str, port: int, release: Callable[[], Coroutine[Any, Any, None]]) -> Any:
     """Run ``release`` when another process of this user asks for the address. Returns the listening port, None on failure."""
     factory = Factory.forProtocol(lambda: _Offer(release))
     factory.noisy = False
@@ -44,12 +46,12 @@ def offer_port(reactor: Any, host: str, port: int, release: Callable[[], Corouti
     return listening
 
 
-async def request_port(reactor: Any, host: str, port: int) -> None:
+async def request_port(reactor: IReactor, host: str, port: int) -> None:
     """Ask the nodes that offer an address that overlaps this one to release it, and wait until they have."""
     hosts = {host, *ANYWHERE, *(_LOOPBACK if host in ("", "localhost", *ANYWHERE) else ())}
     for each in sorted(hosts):
         request = _Request()
-        connector = reactor.connectUNIX(_socket_name(each, port), request)
+        connector = reactor.connectUNIX(_socket_name(each, port), request)  # type: ignore[arg-type]
         with suppress(defer.TimeoutError):
             await request.done.addTimeout(PORT_RELEASE_SECONDS, reactor)
         connector.disconnect()

@@ -9,6 +9,7 @@ from twisted.logger import LogLevel
 from hypercache.limits import OUTAGE_CHANGED_SECONDS, OUTAGE_REPEATED_SECONDS
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
     from twisted.logger import Logger
 
 
@@ -28,7 +29,7 @@ class Outage:
 
     __slots__ = ("_clock", "_count", "_fails", "_level", "_log", "_logged_at", "_reason", "_works", "failing")
 
-    def __init__(self, log: Logger, clock: Any, fails: str, works: str) -> None:
+    def __init__(self, log: Logger, clock: IReactorTime, fails: str, works: str) -> None:
         self._log = log
         self._clock = clock
         self._fails = fails

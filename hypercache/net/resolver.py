@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IResolutionReceiver
 from zope.interface import implementer
 
 from hypercache.net.addresses import format_address, parse_address
+
+if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
 
 
 @implementer(IResolutionReceiver)
@@ -28,7 +31,7 @@ class _Receiver:
             self.done.callback(sorted(self._addresses))
 
 
-def resolve_all(reactor: Any, address: str) -> Deferred[list[str]]:
+def resolve_all(reactor: IReactor, address: str) -> Deferred[list[str]]:
     """Return ``IP:PORT`` for each IP address of ``HOST:PORT``; an empty list if the name does not resolve."""
     receiver = _Receiver()
     reactor.nameResolver.resolveHostName(receiver, *parse_address(address))

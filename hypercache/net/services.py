@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -14,6 +14,9 @@ from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.tracing import Tracer
 from hypercache.store import Keyspace
 from hypercache.wire import Message
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
 
 
 class Services(msgspec.Struct, frozen=True):
@@ -36,7 +39,7 @@ class Services(msgspec.Struct, frozen=True):
     node_id: int
     keyspace: Keyspace
     metrics: MessageMetrics
-    clock: Any
+    clock: IReactorTime
     wall: Callable[[], float]
     links: Callable[[], list[PeerLink]]
     request: Callable[[int, Message], Deferred[Any]]

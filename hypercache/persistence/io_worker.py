@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
+    from hypercache.net.reactor.interfaces import IReactor
+
     Done = Callable[[Any, BaseException | None], None]
 
 
@@ -122,7 +124,7 @@ class KernelJournal:
 
     _log = Logger()
 
-    def __init__(self, reactor: Any, sync: KernelSync, name: str = "journal") -> None:
+    def __init__(self, reactor: IReactor, sync: KernelSync, name: str = "journal") -> None:
         self._reactor = reactor
         self._sync = sync
         self._thread = JournalThread(reactor, name)
@@ -227,7 +229,7 @@ class KernelJournal:
         """Do nothing: the reactor is stopping."""
 
 
-def make_journal(reactor: Any) -> JournalThread | KernelJournal:
+def make_journal(reactor: IReactor) -> JournalThread | KernelJournal:
     """Return a `KernelJournal` if the platform supports it, otherwise a `JournalThread`."""
     try:
         sync = KernelSync()

@@ -20,6 +20,8 @@ from hypercache.net.log_limiter import LogLimiter
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.layers.stack import LinkView
     from hypercache.plugin_loader.loading import Plugins
     from hypercache.store import Candidate
@@ -28,7 +30,7 @@ _log = Logger()
 _FAILURES: Final = (Exception, SystemExit)
 
 
-def contained(plugins: Plugins, clock: Any) -> Plugins:
+def contained(plugins: Plugins, clock: IReactorTime) -> Plugins:
     """Return the plug-ins with their exceptions logged, at a limited rate, and turned into a safe result."""
 
     def wrap(change: Callable[[Any, _Guard], Any], plugin: Any) -> Any:

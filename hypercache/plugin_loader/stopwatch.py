@@ -16,6 +16,8 @@ from hypercache.limits import PLUGIN_SLOW_SECONDS, REPORTS_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.plugin_loader.loading import Plugins
     from hypercache.resp.table import Command
 
@@ -33,7 +35,7 @@ class SlowCalls(msgspec.Struct):
 class Stopwatch:
     """Times plug-in calls on the reactor thread, counts the slow ones, and logs them at a limited rate."""
 
-    def __init__(self, clock: Any, timer: Callable[[], float] = time.perf_counter) -> None:
+    def __init__(self, clock: IReactorTime, timer: Callable[[], float] = time.perf_counter) -> None:
         self.slow: dict[str, SlowCalls] = {}  # by plug-in name, after its first slow call
         self._clock = clock
         self._timer = timer  # a monotonic clock, in seconds

@@ -11,6 +11,8 @@ from hypercache.routing.pending_batch import collect_replies
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.resp.session import Session
@@ -30,7 +32,7 @@ class AnyNode:
         nodes: Callable[[], Sequence[int]],
         link_to: Callable[[int], PeerLink | None],
         *,
-        clock: Any,
+        clock: IReactorTime,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
     ) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -15,6 +15,9 @@ from hypercache.limits import (
     BREAKER_GRACE_SECONDS,
     FORWARD_TIMEOUT_SECONDS,
 )
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
 
 
 class _BreakerState(msgspec.Struct):
@@ -37,7 +40,7 @@ class CircuitBreakers:
 
     def __init__(
         self,
-        clock: Any,
+        clock: IReactorTime,
         *,
         failures: int = BREAKER_FAILURES_COUNT,
         backoff: float = BREAKER_BACKOFF_SECONDS,

@@ -13,6 +13,8 @@ from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.proxy.circuit_breaker import CircuitBreakers
@@ -36,7 +38,7 @@ class ProxyForwarding(Forwarding):
         retry: Callable[[Session, list[CommandTask]], None],
         *,
         breakers: CircuitBreakers,
-        clock: Any,
+        clock: IReactorTime,
         wrote: Callable[[Session, Iterable[bytes]], None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,

@@ -21,6 +21,8 @@ from hypercache.routing.forwarding import BUSY, CommandTask
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -119,7 +121,7 @@ class ProxyReads:
         self,
         options: ReadOptions,
         *,
-        clock: Any,
+        clock: IReactorTime,
         primary_of: Callable[[Any, int], int],
         get: Command,
         send_hedge: Callable[[int, Session, CommandTask], None],

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
 
 
 class RecentKeys:
     """Remembers keys for one to two periods of ``seconds``. Above ``max_keys`` keys, every key matches for that time."""
 
-    def __init__(self, clock: Any, *, seconds: float, max_keys: int) -> None:
+    def __init__(self, clock: IReactorTime, *, seconds: float, max_keys: int) -> None:
         self._now: Callable[[], float] = clock.seconds
         self._period = seconds
         self._max_keys = max_keys

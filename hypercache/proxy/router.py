@@ -23,6 +23,8 @@ from hypercache.wire.codes import CommandFlag
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.proxy.any_node import AnyNode
@@ -49,7 +51,7 @@ class ProxyRouter(Router):
         *,
         replicas: int,
         link_to: Callable[[int], PeerLink | None],
-        clock: Any,
+        clock: IReactorTime,
         breakers: CircuitBreakers,
         options: ReadOptions,
         any_node: AnyNode,

@@ -21,6 +21,8 @@ from hypercache.store.eviction import NO_EVICTION
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.cluster_state.state import ControlState
     from hypercache.proxy.any_node import AnyNode
@@ -48,7 +50,14 @@ class ClusterClient:
     """Sends cluster-wide commands to cache nodes. Waits up to ``timeout`` seconds for a change to reach the proxy."""
 
     def __init__(
-        self, any_node: AnyNode, table: CommandTable, keyspace: Keyspace, observer: ClusterObserver, *, clock: Any, timeout: float
+        self,
+        any_node: AnyNode,
+        table: CommandTable,
+        keyspace: Keyspace,
+        observer: ClusterObserver,
+        *,
+        clock: IReactorTime,
+        timeout: float,
     ) -> None:
         self._any_node = any_node
         self._table = table

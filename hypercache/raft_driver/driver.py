@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.raft_driver.contracts import Journal, StateMachine, Storage, Transport
     from hypercache.wire.schema import Message
@@ -72,7 +73,7 @@ class Consensus:
         snapshot_journal: Journal,
         machine: StateMachine,
         transport: Transport,
-        clock: Any,
+        clock: IReactorTime,
         limits: ConsensusLimits,
         failed: Callable[[BaseException], None],
     ) -> None:

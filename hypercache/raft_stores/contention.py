@@ -15,6 +15,8 @@ from hypercache.limits import RAFT_RETRY_PRIORITY_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
 _Key = tuple[int, bytes]
 """A store's number and a key."""
 
@@ -22,7 +24,7 @@ _Key = tuple[int, bytes]
 class Contention:
     """The pending retries of all members, and the local runs that wait for them."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         # By key, least recently failed first: the members whose last batch failed, and when they lose their priority.
         self._retrying: OrderedDict[_Key, tuple[set[int], float]] = OrderedDict()

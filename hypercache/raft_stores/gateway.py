@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.raft_stores.stores import RaftStores
@@ -92,7 +93,7 @@ class Gateway:
         self,
         log: Log,
         stores: RaftStores,
-        clock: Any,
+        clock: IReactorTime,
         *,
         unsupported: Callable[[], Mapping[str, str]] = dict,
         write_refusal: Callable[[], str] = str,

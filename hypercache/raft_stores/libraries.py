@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.commands import ChangeLibraries, decode_outcome, proposal
 from hypercache.limits import SCATTER_GATHER_TIMEOUT_SECONDS
@@ -12,6 +12,7 @@ from hypercache.resp.replies import OK, error
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster_state.state import ControlState
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 class ClusterLibraries:
     """The function libraries as of the last applied entry."""
 
-    def __init__(self, log: Log, machine: ClusterMachine, clock: Any) -> None:
+    def __init__(self, log: Log, machine: ClusterMachine, clock: IReactorTime) -> None:
         self._log = log
         self._machine = machine
         self._clock = clock

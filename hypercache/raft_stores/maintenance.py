@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.raft_stores.stores import RaftStores
@@ -33,7 +34,7 @@ class MaintenanceLog(Protocol):
 class RaftMaintenance:
     """Proposes expiry and eviction entries on the leader, one at a time."""
 
-    def __init__(self, log: MaintenanceLog, stores: RaftStores, clock: Any, wall: Callable[[], float]) -> None:
+    def __init__(self, log: MaintenanceLog, stores: RaftStores, clock: IReactorTime, wall: Callable[[], float]) -> None:
         self._log = log
         self._stores = stores
         self._wall = wall

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.raft_stores.machine import ClusterMachine
@@ -63,7 +64,7 @@ class ClusterStores:
         machine: ClusterMachine,
         keyspace: Keyspace,
         policies: Mapping[str, EvictionPolicy],
-        clock: Any,
+        clock: IReactorTime,
         resolver_registry: ConflictResolvers | None = None,
         boots_committed: Callable[[], Deferred[None]] | None = None,
         *,

@@ -26,6 +26,8 @@ from hypercache.limits import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     Done = Callable[[Sequence[bytes] | str], None]
     Write = Callable[[int, int, list[list[bytes]], Done], None]
     """Proposes commands without regard to reservations. Takes the store's number, the RESP version, the commands and a callback."""
@@ -48,7 +50,7 @@ class _Reserved(msgspec.Struct):
 class Reservations:
     """The reservations of all members, and the local work that waits for them."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self.active: dict[bytes, _Reserved] = {}  # by token, in log order
         self._clock = clock
         self._waiting: list[tuple[set[bytes], Callable[[], None]]] = []
@@ -94,7 +96,7 @@ class Reservations:
 class Reservation:
     """The reservation of a local script (`hypercache.resp.contracts.Reservation`)."""
 
-    def __init__(self, reservations: Reservations, store: int, write: Write, clock: Any) -> None:
+    def __init__(self, reservations: Reservations, store: int, write: Write, clock: IReactorTime) -> None:
         self._reservations = reservations
         self._store = store
         self._write = write

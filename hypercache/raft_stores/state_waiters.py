@@ -9,6 +9,8 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster_state.state import ControlState
 
 
@@ -23,7 +25,7 @@ class _Waiter(msgspec.Struct, eq=False):
 class StateWaiters:
     """The waiting callbacks of one node. ``state`` returns its current cluster state."""
 
-    def __init__(self, state: Callable[[], ControlState], clock: Any) -> None:
+    def __init__(self, state: Callable[[], ControlState], clock: IReactorTime) -> None:
         self.state = state
         self._clock = clock
         self._waiting: dict[_Waiter, None] = {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
 
@@ -16,6 +16,7 @@ from hypercache.wire import Capability, NodeType
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster_state.state import ControlState
@@ -29,7 +30,7 @@ _RETRY_SECONDS: Final = 0.2
 class ClusterUsers:
     """Proposes user changes, and passes committed changes to this node's client ports."""
 
-    def __init__(self, log: Log, machine: ClusterMachine, clock: Any, known: Mapping[str, bytes] | None = None) -> None:
+    def __init__(self, log: Log, machine: ClusterMachine, clock: IReactorTime, known: Mapping[str, bytes] | None = None) -> None:
         self._log = log
         self._machine = machine
         self._clock = clock

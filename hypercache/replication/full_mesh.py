@@ -20,7 +20,7 @@ class FullMesh:
     """
 
     def __init__(self, own_id: int) -> None:
-        self.changed: list[Callable[[View, View], None]] = []
+        self.changed: list[Callable[[View, View], object]] = []
         self._nodes = {own_id}
         self._own_id = own_id
         self.view = self._build_view()

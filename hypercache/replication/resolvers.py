@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
@@ -14,6 +14,8 @@ from hypercache.net.log_limiter import LogLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.version_vectors import Resolver
 
@@ -27,7 +29,7 @@ class ConflictResolvers:
         tiered: whether this node uses the storage tier, which does not store version vectors.
     """
 
-    def __init__(self, resolvers: Mapping[str, Resolver], clock: Any, *, tiered: bool = False) -> None:
+    def __init__(self, resolvers: Mapping[str, Resolver], clock: IReactorTime, *, tiered: bool = False) -> None:
         self._resolvers = {LaterStamp.name: LaterStamp(), **resolvers}
         self._tiered = tiered
         self._clock = clock

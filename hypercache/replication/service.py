@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
@@ -26,6 +26,8 @@ from hypercache.wire.messages import RecordsTaken
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.apply import Applier
     from hypercache.config import ReplicationSettings
@@ -62,7 +64,7 @@ class Replication:
         settings: ReplicationSettings,
         *,
         max_frame: int,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float],
         ring: Ring | None = None,
         tracer: Tracer | None = None,

@@ -11,6 +11,8 @@ from hypercache.replication.stream.peer_feed import AckWatch
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.dispatcher import Changes
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.resp.commands.cluster.wait import Confirm
@@ -34,7 +36,7 @@ class ReplicaAcks:
         changes: Changes,
         anti_entropy: AntiEntropy,
         *,
-        clock: Any,
+        clock: IReactorTime,
         voters: Callable[[], Sequence[int]],
         is_fenced: Callable[[str], bool],
     ) -> None:

@@ -17,6 +17,8 @@ from hypercache.slots import SLOTS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
 
@@ -72,7 +74,7 @@ class Backup(msgspec.Struct):
 class Snapshots:
     """The backups of a node's clients, and the snapshots that the node holds for the clients of any member."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self.clock = clock
         self.backups: dict[Session, Backup] = {}
         self.leases: dict[bytes, Lease] = {}

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.store import Keyspace
 
 _log = Logger()
@@ -44,7 +45,7 @@ def default_name(role: str, node_id: int) -> str:
 class RoleContext:
     """The ports, plug-ins, identity, name and tracer of a process. Raises ConfigurationError for unusable settings."""
 
-    def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: Any) -> None:
+    def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: IReactor) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
         enforce_exposure(settings, sections, uses_users_file=role == "node")
         # The settings, with connection limits reduced to fit the open-file limit.

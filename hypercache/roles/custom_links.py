@@ -21,6 +21,7 @@ from hypercache.net.peers.factory import PeerFactory
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handshake import supports_our_version
+from hypercache.net.reactor.interfaces import installed_reactor
 from hypercache.net.tls.port import port_tls
 from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.roles.settings.exposure import enforce_exposure
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.context import PeerContext
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.reactor.interfaces import IReactor
 
     Handle = Callable[[PeerContext, Any], Any]
 
@@ -77,7 +79,7 @@ def listen(
     messages: Iterable[type[Message]],
     handlers: Mapping[type[Message], Handle],
     settings: Mapping[str, Any] | None = None,
-    reactor: Any = None,
+    reactor: IReactor | None = None,
 ) -> Deferred[Listening]:
     """Accept links from other programs.
 
@@ -116,7 +118,7 @@ def connect(
     messages: Iterable[type[Message]],
     handlers: Mapping[type[Message], Handle] | None = None,
     settings: Mapping[str, Any] | None = None,
-    reactor: Any = None,
+    reactor: IReactor | None = None,
 ) -> Deferred[PeerLink]:
     """Open a link to a listening program.
 
@@ -156,11 +158,15 @@ class _LinkContext:
     """
 
     def __init__(
-        self, messages: Iterable[type[Message]], handlers: Mapping[type[Message], Handle], settings: Mapping[str, Any], reactor: Any
+        self,
+        messages: Iterable[type[Message]],
+        handlers: Mapping[type[Message], Handle],
+        settings: Mapping[str, Any],
+        reactor: IReactor | None,
     ) -> None:
         if reactor is None:
-            from twisted.internet import reactor
-        self.reactor: Any = reactor
+            reactor = installed_reactor()
+        self.reactor = reactor
         reading = given_settings(settings)
         if reading.faults:
             raise ConfigurationError("\n".join(reading.faults))

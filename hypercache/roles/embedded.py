@@ -15,6 +15,7 @@ from hypercache.client.connection import Argument, Connection
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError, LinkLostError
 from hypercache.limits import CLIENT_SINGLE_IDLE_COUNT
+from hypercache.net.reactor.interfaces import installed_reactor
 from hypercache.roles.node import NodeService
 from hypercache.roles.process.tuning import use_monotonic_clock
 from hypercache.roles.settings.validation import validation_errors
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IAddress
 
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.resp.session import Session
 
@@ -46,11 +48,15 @@ class Node(Commands):
     """
 
     def __init__(
-        self, settings: Mapping[str, Any] | None = None, *, config: str | os.PathLike[str] | None = None, reactor: Any = None
+        self,
+        settings: Mapping[str, Any] | None = None,
+        *,
+        config: str | os.PathLike[str] | None = None,
+        reactor: IReactor | None = None,
     ) -> None:
         if reactor is None:
-            from twisted.internet import reactor
-        self._reactor: Any = reactor
+            reactor = installed_reactor()
+        self._reactor = reactor
         self._overrides = dict(settings or {})
         self._config = os.fspath(config) if config is not None else None
         self._service: NodeService | None = None
@@ -149,14 +155,14 @@ def _is_blocking(clients: ClientFactory, arguments: tuple[Argument, ...]) -> boo
 class _LocalConnection:
     """An in-process connection to the client port, with all permissions."""
 
-    def __init__(self, clients: ClientFactory, reactor: Any) -> None:
+    def __init__(self, clients: ClientFactory, reactor: IReactor) -> None:
         self.connection = Connection()
         trusted = _TrustedFactory(clients)
         ours, theirs = socket.socketpair()
         with ours, theirs:
             for end, factory in ((theirs, trusted), (ours, Factory.forProtocol(lambda: self.connection))):
                 end.setblocking(False)
-                reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)
+                reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)  # type: ignore[arg-type]
         self.session = trusted.session  # the server side's session
         self.connection.request("HELLO", 3).addErrback(lambda _: None)
 

@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.resp import ServerContext
     from hypercache.store import Store
 
@@ -77,7 +78,7 @@ class NodeService(Role):
 
     name = "hypercache-node"
 
-    def __init__(self, settings: Settings, reactor: Any) -> None:
+    def __init__(self, settings: Settings, reactor: IReactor) -> None:
         context = RoleContext("node", settings, (*PORT_SECTIONS, CLUSTER_CLIENTS), reactor)
         super().__init__(context)
         settings, identity, reactor = context.settings, context.identity, context.reactor

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 _log = Logger()
 
@@ -47,7 +48,7 @@ class ProxyService(Role):
 
     name = "hypercache-proxy"
 
-    def __init__(self, settings: Settings, reactor: Any) -> None:
+    def __init__(self, settings: Settings, reactor: IReactor) -> None:
         if not settings.cluster.join:
             raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
         context = RoleContext("proxy", settings, PORT_SECTIONS, reactor)

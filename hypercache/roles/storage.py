@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 _log = Logger()
 
@@ -45,7 +46,7 @@ class StorageService(Role):
 
     name = "hypercache-storage"
 
-    def __init__(self, settings: Settings, reactor: Any) -> None:
+    def __init__(self, settings: Settings, reactor: IReactor) -> None:
         # A storage node has no client port.
         settings = replace(settings, resp=replace(settings.resp, listen="off", max_clients=1))
         context = RoleContext("storage", settings, ("cluster", "admin"), reactor)

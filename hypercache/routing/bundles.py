@@ -20,6 +20,8 @@ from hypercache.wire.messages import Command, CommandReply
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.errors import RequestError
     from hypercache.routing.forwarding import Forwarding
     from hypercache.wire import Message
@@ -38,7 +40,7 @@ class Bundles:
         queue: the compiled queue of commands to forward; None without the compiled core.
     """
 
-    def __init__(self, forwarding: Forwarding, clock: Any, timeout: float, reads: Any = None) -> None:
+    def __init__(self, forwarding: Forwarding, clock: IReactorTime, timeout: float, reads: Any = None) -> None:
         self._forwarding = forwarding
         self._clock = clock
         self._timeout = timeout

@@ -27,6 +27,8 @@ from hypercache.wire.messages import Command, CommandReply, GenericError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp import ServerContext
@@ -55,7 +57,13 @@ class CommandHandler(CommandFastPath):
     requires_auth = True
 
     def __init__(
-        self, server: ServerContext, table: CommandTable, *, clock: Any, wall: Callable[[], float], after: Callable[[], None]
+        self,
+        server: ServerContext,
+        table: CommandTable,
+        *,
+        clock: IReactorTime,
+        wall: Callable[[], float],
+        after: Callable[[], None],
     ) -> None:
         self._server = server
         # Commands that use connection state stay on the client's own node.

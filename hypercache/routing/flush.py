@@ -16,6 +16,8 @@ from hypercache.slots import SLOTS
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.table import Command
     from hypercache.routing.router import Router
     from hypercache.store import Store
@@ -34,7 +36,7 @@ class OwnSlotsFlush:
     def __init__(
         self,
         router: Router,
-        clock: Any,
+        clock: IReactorTime,
         is_backlogged: Callable[[], bool],
         delete: Command,
         stores: Iterable[Any],

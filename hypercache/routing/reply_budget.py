@@ -7,12 +7,14 @@ overflow the link's write queue, which aborts the link.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.net.peers.protocol import PeerLink
 
@@ -22,7 +24,7 @@ _POLL_SECONDS: Final = 0.005
 class ReplyBudget:
     """Delays commands while their link is still sending the replies to earlier ones."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         # The delayed callbacks of each link, in order.
         self._delayed: dict[PeerLink, deque[Callable[[], None]]] = {}

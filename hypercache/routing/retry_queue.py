@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from twisted.internet.interfaces import IDelayedCall
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 
 class RetryQueue:
     """Runs retries in slices. Thousands at once would delay the heartbeats, and the messages that the commands wait for."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._timers: dict[Callable[[], None], IDelayedCall] = {}  # the retries that are not due yet, oldest first
         self._due: deque[Callable[[], None]] = deque()

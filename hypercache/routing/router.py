@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import Protocol
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.replication.quorum.manager import QuorumStores
@@ -106,7 +108,7 @@ class Router:
         *,
         replicas: int,
         link_to: Callable[[int], PeerLink | None],
-        clock: Any,
+        clock: IReactorTime,
         redirect: bool = False,
         client_address: Callable[[int], tuple[str, int] | None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,

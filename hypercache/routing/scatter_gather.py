@@ -23,6 +23,8 @@ from hypercache.store import STAMP_STEP
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -56,7 +58,7 @@ class ScatterGather:
         link_to: returns the link to a member; None if it is unreachable.
     """
 
-    def __init__(self, router: Router, link_to: Callable[[int], PeerLink | None], clock: Any, flush: FlushOptions) -> None:
+    def __init__(self, router: Router, link_to: Callable[[int], PeerLink | None], clock: IReactorTime, flush: FlushOptions) -> None:
         self._router = router
         self._clock = clock
         self._forwarding = Forwarding(link_to, _give_up)

@@ -24,6 +24,8 @@ from hypercache.storage_tier.write_behind.back_pressure import BackPressure
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.storage_tier.records import StoredRecord
     from hypercache.storage_tier.write_behind.service import WriteBehind
@@ -86,7 +88,7 @@ class ReadThrough:
         asking: StorageClient,
         patient: StorageClient,
         *,
-        clock: Any,
+        clock: IReactorTime,
     ) -> None:
         self._links = links
         self._queue = queue

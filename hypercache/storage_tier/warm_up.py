@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
@@ -17,6 +17,7 @@ from hypercache.replication.sync.pulls import Pulls
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.storage_tier.read_through import ReadThrough
@@ -37,7 +38,7 @@ class WarmUp:
     Clients never wait for it: misses are read through as usual.
     """
 
-    def __init__(self, reading: ReadThrough, keyspace: Keyspace, *, rate: int, clock: Any) -> None:
+    def __init__(self, reading: ReadThrough, keyspace: Keyspace, *, rate: int, clock: IReactorTime) -> None:
         self._read_through = reading
         self._keyspace = keyspace
         self._rate = rate  # limit in bytes per second

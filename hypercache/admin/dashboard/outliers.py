@@ -25,6 +25,8 @@ from hypercache.slots import SLOTS, slot_of
 from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.admin.dashboard.commands import UserCommands
     from hypercache.resp import ServerContext, Session
     from hypercache.store import Keyspace, Store
@@ -40,7 +42,7 @@ def _is_primary(store: Any, key: bytes) -> bool:
 class HotKeys:
     """Samples the keys of commands in short bursts. The compiled engine defers to Python only while a burst lasts."""
 
-    def __init__(self, server: ServerContext, commands: UserCommands, clock: Any) -> None:
+    def __init__(self, server: ServerContext, commands: UserCommands, clock: IReactorTime) -> None:
         self._server = server
         self._commands = commands
         self._clock = clock
@@ -90,7 +92,7 @@ class HotKeys:
 class BigKeys:
     """Scans a store for the keys that use the most memory."""
 
-    def __init__(self, keyspace: Keyspace, commands: UserCommands, clock: Any) -> None:
+    def __init__(self, keyspace: Keyspace, commands: UserCommands, clock: IReactorTime) -> None:
         self._keyspace = keyspace
         self._commands = commands
         self._clock = clock

@@ -7,7 +7,7 @@ the command runs at once, and its use is recorded in the background, so that the
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.logger import Logger
 
@@ -19,6 +19,8 @@ from hypercache.resp.execution.atomicity import SEVERAL_SLOTS, atomic_slot, othe
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.raft_stores.state_waiters import StateWaiters
@@ -56,7 +58,7 @@ class AutoSharding:
     """
 
     def __init__(
-        self, stores: NamedStores, waiters: StateWaiters, ring: RingView, router: Router, *, clock: Any, eager: bool = True
+        self, stores: NamedStores, waiters: StateWaiters, ring: RingView, router: Router, *, clock: IReactorTime, eager: bool = True
     ) -> None:
         self._stores = stores
         self._waiters = waiters

@@ -9,7 +9,7 @@ and later rounds skip that member until it sends a message. Members of earlier r
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -22,6 +22,8 @@ from hypercache.wire.messages import Barrier, BarrierPassed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
@@ -51,7 +53,7 @@ class ClusterBarrier:
     ``heartbeat`` is the heartbeat interval in seconds. Callers of one reactor iteration share a round.
     """
 
-    def __init__(self, clock: Any, heartbeat: float, catch_up: CatchUp = lambda _, done: done()) -> None:
+    def __init__(self, clock: IReactorTime, heartbeat: float, catch_up: CatchUp = lambda _, done: done()) -> None:
         self.before_round: Callable[[], None] = lambda: None  # sends the messages that the round must cover
         # Takes another member's request, and calls the callback once this member has done what it demands.
         self._catch_up = catch_up

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
@@ -11,6 +11,8 @@ from hypercache.cluster.clients.barrier import ClusterBarrier
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.wire.messages import Barrier
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 class ConfirmedLog:
     """Adds a cluster barrier to each proposal (`hypercache.raft_stores.gateway.Log`)."""
 
-    def __init__(self, plane: ControlPlane, clock: Any, heartbeat: float) -> None:
+    def __init__(self, plane: ControlPlane, clock: IReactorTime, heartbeat: float) -> None:
         self._plane = plane
         self.barrier = ClusterBarrier(clock, heartbeat, self._catch_up)
 

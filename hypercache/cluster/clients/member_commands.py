@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
@@ -18,6 +18,7 @@ from hypercache.wire import Status
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster.control.control_plane import ControlPlane
@@ -29,7 +30,7 @@ _log = Logger()
 class MemberCommands:
     """Runs the membership commands of clients against the control plane."""
 
-    def __init__(self, plane: ControlPlane, clock: Any, log: Log | None = None) -> None:
+    def __init__(self, plane: ControlPlane, clock: IReactorTime, log: Log | None = None) -> None:
         self._plane = plane
         self._log = log or plane
         self._clock = clock

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
@@ -20,6 +20,8 @@ from hypercache.ring import NO_NODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.clients.barrier import ClusterBarrier
     from hypercache.cluster.clients.topology import ClusterTopology
@@ -39,7 +41,7 @@ class MonitoredCluster:
         topology: ClusterTopology,
         barrier: ClusterBarrier,
         *,
-        clock: Any,
+        clock: IReactorTime,
         silence: float,
         changed: Callable[[], None],
     ) -> None:

@@ -8,7 +8,7 @@ it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.cluster.clients.publish_order import PublishOrder
@@ -23,6 +23,8 @@ from hypercache.wire.messages import Interest, Interests, Publish
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
 
     PrefixInterest = Callable[[PeerLink, bytes, int], None]
@@ -35,7 +37,12 @@ class ClusterPubSub:
     """Exchanges subscriptions and published messages with other nodes."""
 
     def __init__(
-        self, channels: Channels, clock: Any, *, on_prefix_interest: PrefixInterest, on_tracked_keys: Callable[[bytes], None]
+        self,
+        channels: Channels,
+        clock: IReactorTime,
+        *,
+        on_prefix_interest: PrefixInterest,
+        on_tracked_keys: Callable[[bytes], None],
     ) -> None:
         self._channels = channels
         self._clock = clock

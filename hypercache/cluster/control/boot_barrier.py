@@ -17,6 +17,8 @@ from hypercache.limits import STARTS_KNOWN_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster_state.state import ControlState
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.persistence.identity import Identity
@@ -26,7 +28,7 @@ class BootBarrier:
     """Holds callers until the current boots are committed."""
 
     def __init__(
-        self, identity: Identity, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: Any
+        self, identity: Identity, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: IReactorTime
     ) -> None:
         self._identity = identity
         self._state = state

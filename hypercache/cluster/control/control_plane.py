@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster.nodes.membership import Membership
@@ -81,7 +82,7 @@ class ControlPlane:
         machine: ClusterMachine,
         *,
         manifest: Manifest | None = None,
-        clock: Any,
+        clock: IReactorTime,
         rng: random.Random,
         journals: tuple[Journal, Journal],
         failed: Callable[[BaseException], None],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
@@ -11,6 +11,8 @@ from hypercache.wire.messages import PlanReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.wire.schema import Message
@@ -28,7 +30,7 @@ class PlanReports:
         state: Callable[[], ControlState],
         stats: Callable[[int], PlanStats | None],
         *,
-        clock: Any,
+        clock: IReactorTime,
         send: Callable[[int, Message], None],
         interval: float,  # seconds between reports; the heartbeat interval
     ) -> None:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster_state.feature_level import Announcement
@@ -86,7 +87,7 @@ class Reconciler:
         *,
         linked_members: Callable[[], Iterable[AddMember]] = tuple,
         announced: Callable[[], Mapping[int, Announcement]] = dict,
-        clock: Any,
+        clock: IReactorTime,
         last_received: Callable[[int], float | None],
         send: Callable[[int, Message], None],
         policy: Policy | None = None,

@@ -14,6 +14,8 @@ from hypercache.wire.messages import ClusterState
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
 
 _log = Logger()
@@ -22,7 +24,7 @@ _log = Logger()
 class StatePusher:
     """Sends ClusterState over each new link, and after each change to the members outside the Raft group."""
 
-    def __init__(self, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: Any) -> None:
+    def __init__(self, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: IReactorTime) -> None:
         self._state = state
         self._links = links
         self._clock = clock

@@ -8,7 +8,7 @@ which shows whether it is still the primary. This relies on timing: it is not a 
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger
 
@@ -16,6 +16,7 @@ from hypercache.errors import HyperCacheError
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster_state.state import ControlState
@@ -42,7 +43,7 @@ class Group(Protocol):
 class MajorityFence:
     """Holds this node's exclusive stores after ``silence`` seconds without traffic from a majority."""
 
-    def __init__(self, group: Group, ring: RingView, groups: SyncGroups, *, clock: Any, silence: float) -> None:
+    def __init__(self, group: Group, ring: RingView, groups: SyncGroups, *, clock: IReactorTime, silence: float) -> None:
         self.valid_until = inf  # the clock time after which `check` must be called before commands run
         self._group = group
         self._ring = ring

@@ -13,7 +13,7 @@ The order matters. A replica that knows of a failover acknowledges writes but di
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
@@ -32,6 +32,8 @@ from hypercache.limits import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.fences.stall_fence import Log, StallFence
     from hypercache.cluster.links.busy_connections import BusyConnections
@@ -59,7 +61,7 @@ class ReplyFence:
         busy: BusyConnections,
         *,
         watch_acks: Callable[[], Callable[[], bool]],
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float],
     ) -> None:
         self._log = log

@@ -10,7 +10,7 @@ Stores of level ``quorum`` and ``raft`` need no fence: they have leases and the 
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from twisted.internet.defer import Deferred
-    from twisted.internet.interfaces import IDelayedCall
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster.fences.majority_fence import MajorityFence
@@ -61,7 +61,7 @@ class StallFence:
         handover: SyncGroups,
         majority: MajorityFence,
         *,
-        clock: Any,
+        clock: IReactorTime,
         serves_alone: bool,
         grace_period: Callable[[], float] = float,
     ) -> None:

@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.links.dialer import Dialer
     from hypercache.net.peers.factory import PeerContext, PeerLink
 
@@ -74,7 +76,7 @@ class BusyConnections:
     message_type = Busy.TYPE
     requires_auth = True
 
-    def __init__(self, *, clock: Any, timeout: float, links: Callable[[], list[PeerLink]]) -> None:
+    def __init__(self, *, clock: IReactorTime, timeout: float, links: Callable[[], list[PeerLink]]) -> None:
         self.is_working: Callable[[], bool] = bool
         self.on_busy: Callable[[int], None] = lambda _: None
         self._clock = clock

@@ -18,6 +18,8 @@ from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.nodes.members import Member
     from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.factory import PeerLink
@@ -29,7 +31,7 @@ _MAINTENANCE_SECONDS: Final = 0.1
 class Connector:
     """The outbound side of `Membership`. Raises ConfigurationError if a seed address is invalid."""
 
-    def __init__(self, membership: Membership, join: Iterable[str], *, dialer: Dialer, clock: Any) -> None:
+    def __init__(self, membership: Membership, join: Iterable[str], *, dialer: Dialer, clock: IReactorTime) -> None:
         # Seed addresses, each with the id of the node found there, or 0.
         self.seeds = {format_address(*parse_address(address)): 0 for address in join}
         self._membership = membership

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Coroutine
 
+    from hypercache.net.reactor.interfaces import IReactor
+
 
 _log = Logger()
 _REASONS_COUNT: Final = 8
@@ -51,7 +53,7 @@ class Dialer:
     def __init__(
         self,
         factory: PeerFactory,
-        reactor: Any,
+        reactor: IReactor,
         rng: random.Random,
         *,
         first_seconds: float = RECONNECT_FIRST_SECONDS,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 import psutil
@@ -16,6 +16,7 @@ from hypercache.wire.messages import Heartbeat
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster.nodes.membership import Membership
@@ -46,7 +47,7 @@ class Heartbeats:
         self,
         membership: Membership,
         *,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float],
         load: Callable[[], int] = cpu_load,
         interval: float = HEARTBEAT_INTERVAL_SECONDS,

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster.nodes.members import Member
@@ -43,7 +44,7 @@ _HEAD_BYTES: Final = 64
 class Relays:
     """Manages this node's tunnels and relays for other nodes. ``listener`` is the cluster port's protocol factory."""
 
-    def __init__(self, membership: Membership, listener: Any, *, clock: Any, rng: random.Random, heartbeat: float) -> None:
+    def __init__(self, membership: Membership, listener: Any, *, clock: IReactorTime, rng: random.Random, heartbeat: float) -> None:
         self._membership = membership
         self._listener = listener
         self._clock = clock

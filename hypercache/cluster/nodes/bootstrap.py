@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.links.dialer import Dialer
     from hypercache.cluster.nodes.membership import Membership
     from hypercache.config import ClusterSettings
@@ -62,7 +64,7 @@ class Bootstrap:
         dialer: Dialer,
         resolve: Callable[[str], Deferred[list[str]]],
         found: Callable[[], None],
-        clock: Any,
+        clock: IReactorTime,
     ) -> None:
         self._settings = settings
         self._membership = membership

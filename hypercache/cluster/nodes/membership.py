@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.links.dialer import Dialer
     from hypercache.cluster.nodes.members import LinkWatcher
     from hypercache.net.peers.factory import PeerLink
@@ -65,7 +67,7 @@ class Membership:
         join: Iterable[str],
         *,
         dialer: Dialer,
-        clock: Any,
+        clock: IReactorTime,
         rng: random.Random,
         wall: Callable[[], float],
         provider: Any,

@@ -14,6 +14,8 @@ from hypercache.interfaces import IFrameLayer
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
 Frame = tuple[int, bytes]
 """Type and payload."""
 
@@ -65,7 +67,7 @@ class LinkView(msgspec.Struct, frozen=True):
     capabilities: int
     keys: tuple[bytes, bytes] | None
     max_frame: int
-    clock: Any
+    clock: IReactorTime
     pause: Callable[[], None]
     resume: Callable[[], None]
     is_member: Callable[[], bool] = _always_member

@@ -36,7 +36,7 @@ from hypercache.wire.messages import KeepAlive
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from twisted.internet.interfaces import IAddress
+    from twisted.internet.interfaces import IAddress, IReactorTime
 
     from hypercache.net.metrics import MessageMetrics
     from hypercache.net.peers.handler_registry import Router
@@ -96,7 +96,7 @@ class PeerFactory(Factory):
         metrics: MessageMetrics,
         settings: LinkSettings,
         *,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float] = time.time,
         budget: ReceiveBudget | None = None,
         layers: Iterable[Any] = (),

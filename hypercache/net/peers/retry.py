@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire import Extension, Message
 
@@ -59,7 +61,7 @@ class Retrying:
 
     def __init__(
         self,
-        clock: Any,
+        clock: IReactorTime,
         rng: random.Random,
         *,
         attempts: int = REQUEST_ATTEMPTS_COUNT,

@@ -37,6 +37,8 @@ from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC, MAGIC_NUMBER
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.streams.multiplexer import Streams
 
 _log = Logger()
@@ -147,7 +149,7 @@ class WriteQueue:
         self,
         transport: Any,
         *,
-        clock: Any,
+        clock: IReactorTime,
         address: str,
         on_writable: Callable[[], None],
         on_cut: Callable[[], None],

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet import tcp
 from twisted.internet.main import CONNECTION_DONE
 from twisted.protocols.policies import ProtocolWrapper
 from twisted.python.failure import Failure
+
+if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
 
 
 def hang_up(transport: Any) -> None:
@@ -25,7 +28,7 @@ def hang_up(transport: Any) -> None:
         transport.abortConnection()
         return
     # The first `connectionLost` call decides how the socket closes, so schedule a clean one before the abort's reset.
-    reactor: Any = connection.reactor
+    reactor = cast("IReactor", connection.reactor)
     reactor.callLater(0, connection.connectionLost, Failure(CONNECTION_DONE))
     # Through the outer transport, so that TLS sends its close_notify first.
     transport.abortConnection()

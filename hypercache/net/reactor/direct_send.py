@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IConnector
     from twisted.internet.protocol import ClientFactory
 
+    from hypercache.net.reactor.interfaces import IReactor
+
 
 class DirectSend(tcp.Connection):
     """A TCP connection that tries a direct ``send`` before it queues data.
@@ -133,6 +135,6 @@ class Direct:
         return connector
 
 
-def direct(reactor: Any) -> Any:
+def direct(reactor: IReactor) -> Any:
     """Wrap a reactor in `Direct` if it uses OS sockets; return any other reactor unchanged."""
     return Direct(reactor) if isinstance(reactor, PosixReactorBase) else reactor

@@ -15,7 +15,7 @@ import os
 import select
 import threading
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from twisted.internet import tcp, unix
 from twisted.internet.base import DelayedCall
@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IConnector, IDelayedCall, IListeningPort
     from twisted.internet.protocol import ClientFactory, ServerFactory
+
+    from hypercache.net.reactor.interfaces import IReactor
 
 EVENTS_PER_ITERATION: Final = 512
 """The maximum number of socket events handled before timers and other readers run."""
@@ -111,14 +113,14 @@ class EpollReactor:
 
     ends_turns = True
 
-    def __init__(self, reactor: Any, *, alone: bool = False) -> None:
+    def __init__(self, reactor: IReactor, *, alone: bool = False) -> None:
         warn_of_missing_internals(reactor)
         self._reactor = reactor
         self.alone = alone
         # Bound here because it is called per request, and `__getattr__` would dominate the cost of the call.
         self.seconds: Callable[[], float] = reactor.seconds
         self.began = self.seconds()
-        self.rest = IdleDetector(self)
+        self.rest = IdleDetector(reactor)
         self._epoll = select.epoll()
         # The wrapped reactor's internal readers; None if the loop must never keep the thread for long.
         self._internal = internal_readers(reactor) if alone else None
@@ -145,7 +147,7 @@ class EpollReactor:
         self._epoll.register(self._waker, select.EPOLLIN)
         if self._internal is not None:
             # Waking the wrapped reactor must also end an iteration of this loop.
-            self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)
+            self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)  # type: ignore[attr-defined]
         # Endpoints check which interfaces the reactor provides.
         directlyProvides(self, providedBy(reactor))
         reactor.addReader(self)
@@ -332,7 +334,7 @@ class EpollReactor:
             self._is_shared = not self._is_only_reader()
             if self._is_shared:
                 break
-            timeout = self._reactor.timeout()
+            timeout = self._reactor.timeout()  # type: ignore[attr-defined]
             if timeout is not None and timeout <= 0:
                 break
             self._run_iteration(LONG_ITERATION_SECONDS if timeout is None else min(timeout, LONG_ITERATION_SECONDS))
@@ -519,6 +521,8 @@ def _notify_lost(selectable: Any, reason: Failure) -> None:
         _log.failure("closing a connection failed")
 
 
-def epoll_reactor(reactor: Any, *, alone: bool = False) -> Any:
+def epoll_reactor(reactor: IReactor, *, alone: bool = False) -> IReactor:
     """Wrap a reactor in a `EpollReactor`, unless it is one already or the platform lacks epoll."""
-    return reactor if isinstance(reactor, EpollReactor) or not hasattr(select, "epoll") else EpollReactor(reactor, alone=alone)
+    if isinstance(reactor, EpollReactor) or not hasattr(select, "epoll"):
+        return reactor
+    return cast("IReactor", EpollReactor(reactor, alone=alone))

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
+
+    from twisted.internet.interfaces import IReactorTime
 
 _State = tuple[tuple[int, int, int] | None, ...]
 
@@ -23,7 +25,7 @@ class FileWatch:
         changed: called when the files have changed and are stable. If it returns False, it is called again at each poll.
     """
 
-    def __init__(self, paths: Iterable[str], *, clock: Any, interval: float, changed: Callable[[], bool]) -> None:
+    def __init__(self, paths: Iterable[str], *, clock: IReactorTime, interval: float, changed: Callable[[], bool]) -> None:
         self._paths = tuple(paths)
         self._interval = interval
         self._changed = changed

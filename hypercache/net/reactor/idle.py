@@ -5,12 +5,14 @@ Wake-ups dominate the CPU cost of an idle process, because its code has been evi
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.limits import REST_AFTER_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
 
 class IdleDetector:
@@ -21,7 +23,7 @@ class IdleDetector:
         activity: returns a value that changes with any request or work, or None while the process must stay active.
     """
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self.is_on = False
         self.activity: Callable[[], object] = _always_active
         self._clock = clock
@@ -46,7 +48,7 @@ class IdleDetector:
         self._wake_callbacks[wake] = None
 
 
-def idle_detector_of(clock: Any) -> IdleDetector:
+def idle_detector_of(clock: IReactorTime) -> IdleDetector:
     """Return the clock's idle detector or, if it has none, one that never becomes idle."""
     return getattr(clock, "rest", None) or IdleDetector(clock)
 

@@ -14,12 +14,14 @@ from hypercache.net.reactor.idle import idle_detector_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
 _log = Logger()
 _ROUNDING: Final = 1e-6
 """The fraction of an interval that is tolerated as floating-point rounding error."""
 
 
-def since_due(clock: Any, interval: float) -> float:
+def since_due(clock: IReactorTime, interval: float) -> float:
     """Return the seconds since the process' last tick of this interval.
 
     Ticks are counted from the process' start, so that nodes on one machine do not all wake up together. With a clock that has no
@@ -29,7 +31,7 @@ def since_due(clock: Any, interval: float) -> float:
     return 0.0 if began is None else (clock.seconds() - began) % interval
 
 
-def until_due(clock: Any, interval: float) -> float:
+def until_due(clock: IReactorTime, interval: float) -> float:
     """Return the seconds until the next tick of this interval."""
     return _until(since_due(clock, interval), interval)
 
@@ -51,7 +53,7 @@ class PeriodicTask:
         rests: run only every `REST_TICK_SECONDS` while the process is idle (`hypercache.net.reactor.idle`).
     """
 
-    def __init__(self, work: Callable[[], Any], clock: Any, *, rests: bool = False) -> None:
+    def __init__(self, work: Callable[[], Any], clock: IReactorTime, *, rests: bool = False) -> None:
         self._idle = idle_detector_of(clock) if rests else None
         self._function = work
         self._clock = clock

@@ -6,7 +6,7 @@ Each fast path falls back to public interfaces if one is missing, and `warn_of_m
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from twisted.internet import tcp
 from twisted.internet.posixbase import PosixReactorBase
@@ -14,6 +14,9 @@ from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 from twisted import __version__ as twisted_version
+
+if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
 
 _TLS_ATTRIBUTES: Final = (
     "_aborted",
@@ -40,15 +43,15 @@ def missing_tls_internals() -> list[str]:
     return [f"TLSMemoryBIOProtocol.{name}" for name in _TLS_ATTRIBUTES if not hasattr(TLSMemoryBIOProtocol, name)]
 
 
-def internal_readers(reactor: Any) -> Collection[object] | None:
+def internal_readers(reactor: IReactor) -> Collection[object] | None:
     """Return the live collection of a reactor's own readers; None if it is not known whether the reactor has other work."""
     if type(reactor).__module__ not in _SELF_CONTAINED_REACTORS or _missing_reactor_internals(reactor):
         return None
-    readers: Collection[object] = reactor._internalReaders
+    readers: Collection[object] = reactor._internalReaders  # type: ignore[attr-defined]
     return readers
 
 
-def warn_of_missing_internals(reactor: Any) -> None:
+def warn_of_missing_internals(reactor: IReactor) -> None:
     """Log which fast paths this version of Twisted turns off."""
     missing = [*missing_tls_internals(), *_missing_reactor_internals(reactor)]
     if not hasattr(tcp.Connector, "_makeTransport"):
@@ -61,7 +64,7 @@ def warn_of_missing_internals(reactor: Any) -> None:
         )
 
 
-def _missing_reactor_internals(reactor: Any) -> list[str]:
+def _missing_reactor_internals(reactor: IReactor) -> list[str]:
     if not isinstance(reactor, PosixReactorBase):
         return []
     missing = [] if isinstance(getattr(reactor, "_internalReaders", None), Collection) else ["reactor._internalReaders"]

@@ -15,8 +15,10 @@ from hypercache.resp.replies import bulks
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.resp.commands.keys.migrate import Target
 
     Done = Callable[[list[bytes], str], None]
@@ -38,7 +40,7 @@ class _Connection(LineOnlyReceiver):
     MAX_LENGTH = 1 << 20
     transport: Any
 
-    def __init__(self, clock: Any, closed: Callable[[_Connection], None]) -> None:
+    def __init__(self, clock: IReactorTime, closed: Callable[[_Connection], None]) -> None:
         self._clock = clock
         self._closed = closed
         self._unsent: memoryview | None = None
@@ -108,7 +110,7 @@ class _Connection(LineOnlyReceiver):
 class TargetConnections:
     """Pool of connections to MIGRATE targets, keyed by host, port and login."""
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: IReactor) -> None:
         self._reactor = reactor
         self._idle: dict[_Connection, tuple[str, int, tuple[bytes, ...]]] = {}
 

@@ -17,6 +17,8 @@ from hypercache.limits import LARGE_REPLY_BYTES, OUTPUT_PIECE_BYTES, OUTPUT_TURN
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.resp_server.protocol import ClientLimits
 
 
@@ -61,7 +63,13 @@ class OutputBuffer:
     )
 
     def __init__(
-        self, transport: Any, *, clock: Any, limits: ClientLimits, on_writable: Callable[[], None], on_cut: Callable[[str], None]
+        self,
+        transport: Any,
+        *,
+        clock: IReactorTime,
+        limits: ClientLimits,
+        on_writable: Callable[[], None],
+        on_cut: Callable[[str], None],
     ) -> None:
         self._transport = transport
         self._clock = clock

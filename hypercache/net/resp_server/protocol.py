@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from cryptography.x509 import Certificate
-    from twisted.internet.interfaces import IAddress
+    from twisted.internet.interfaces import IAddress, IReactorTime
 
 _log = Logger()
 _PAUSE_POLL_SECONDS = 0.02
@@ -455,7 +455,7 @@ class ClientFactory(Factory):
         table: CommandTable,
         limits: ClientLimits,
         *,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float] = time.time,
         user_of: Callable[[Certificate], str] | None = None,
         after_feed: Callable[[], None] | None = None,

@@ -12,7 +12,7 @@ from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.tls.errors import looks_like_tls
 
 if TYPE_CHECKING:
-    from twisted.internet.interfaces import IAddress
+    from twisted.internet.interfaces import IAddress, IReactorTime
 
 _log = Logger()
 
@@ -29,7 +29,7 @@ class PlainPort(Factory):
 
     noisy = False
 
-    def __init__(self, wrapped: Any, section: str, clock: Any) -> None:
+    def __init__(self, wrapped: Any, section: str, clock: IReactorTime) -> None:
         self._wrapped = wrapped
         self._section = section
         self.refused = 0

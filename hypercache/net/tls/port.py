@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from cryptography.x509 import Certificate
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.config import TLSSettings
     from hypercache.net.auth.handshake import CertificateIdentity
@@ -79,7 +80,7 @@ class PortTLS:
         settings: TLSSettings,
         section: str,
         *,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float] = time.time,
         dials: bool = False,
         handshakes_max: int = HANDSHAKES_MAX_COUNT,
@@ -254,7 +255,7 @@ class _ClientConnectionCreator:
         return connection
 
 
-def port_tls(settings: TLSSettings, section: str, *, clock: Any, dials: bool = False) -> PortTLS | None:
+def port_tls(settings: TLSSettings, section: str, *, clock: IReactorTime, dials: bool = False) -> PortTLS | None:
     """Return the `PortTLS` for a port, or None if it has no certificate.
 
     ``section`` names its settings. ``dials`` means that it also makes outgoing connections.

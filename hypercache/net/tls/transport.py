@@ -26,6 +26,8 @@ from hypercache.net.tls.errors import TLSRefusedError, explain, plain_text
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.core._compiled import TLSRecords
 
 _RECORD_BYTES: Final = 1 << 14
@@ -339,7 +341,7 @@ class Handshakes:
         dropped: the number of handshakes aborted because of the maximum.
     """
 
-    def __init__(self, clock: Any, limit: int, seconds: float) -> None:
+    def __init__(self, clock: IReactorTime, limit: int, seconds: float) -> None:
         self._clock = clock
         self._limit = limit
         self._seconds = seconds
@@ -392,7 +394,7 @@ class TLSFactory(TLSMemoryBIOFactory):
         wrapped: Any,
         *,
         dialled: bool,
-        clock: Any,
+        clock: IReactorTime,
         handshakes: Handshakes,
         report: Callable[[Any, str], None],
     ) -> None:

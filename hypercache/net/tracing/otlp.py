@@ -23,6 +23,7 @@ from hypercache.version import __version__
 from hypercache.wire.tracing import parent_span_id, span_id, trace_id
 
 if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tracing.spans import Span
 
 _log = Logger()
@@ -50,7 +51,7 @@ class OTLPExporter:
     """
 
     def __init__(
-        self, endpoint: str = "", *, reactor: Any, node_id: int, name: str = "", sender: SpanExporter | None = None
+        self, endpoint: str = "", *, reactor: IReactor, node_id: int, name: str = "", sender: SpanExporter | None = None
     ) -> None:
         parts = urlsplit(endpoint)
         if endpoint and not (parts.scheme in ("http", "https") and parts.hostname):

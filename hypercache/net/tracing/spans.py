@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -14,6 +14,7 @@ from hypercache.wire.tracing import parent_span_id, span_id, trace_id
 
 if TYPE_CHECKING:
     from hypercache.config import TracingSettings
+    from hypercache.net.reactor.interfaces import IReactor
 
 _log = Logger()
 
@@ -61,7 +62,7 @@ class ConsoleExporter:
         return succeed(None)
 
 
-def make_exporter(settings: TracingSettings, *, reactor: Any, node_id: int, name: str = "") -> Exporter | None:
+def make_exporter(settings: TracingSettings, *, reactor: IReactor, node_id: int, name: str = "") -> Exporter | None:
     """Return the configured exporter, or None. Raises ConfigurationError if the SDK is missing or the endpoint is invalid."""
     if settings.export == "console":
         return ConsoleExporter()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.levels import QUORUM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.persistence.stores.log import StoreLog
     from hypercache.resp.table import Command
@@ -74,7 +76,7 @@ class DiskFullPressure:
 
     __slots__ = ("_clock", "_log")
 
-    def __init__(self, log: StoreLog, clock: Any) -> None:
+    def __init__(self, log: StoreLog, clock: IReactorTime) -> None:
         self._log = log
         self._clock = clock
 

@@ -25,6 +25,8 @@ from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegmen
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.persistence.io_worker import JournalThread, KernelJournal
     from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
@@ -63,7 +65,7 @@ class StoreLog(Sink):
         stores: Callable[[], Iterable[Store]],
         levels: SyncedEpochs,
         fsync: int,
-        clock: Any,
+        clock: IReactorTime,
         now_hlc: Callable[[], int],
         failed: Callable[[BaseException], None],
     ) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from twisted.logger import Logger
@@ -15,6 +15,8 @@ from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_chunks, 
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.outbox import Change
     from hypercache.persistence.disk import Disk
@@ -63,7 +65,7 @@ class Saver(Sink):
         stores: Callable[[], Iterable[Store]],
         levels: SyncedEpochs,
         journal: JournalThread,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float],
         timer: Callable[[], float],
         now_hlc: Callable[[], int],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.levels import ASYNC
 from hypercache.net.peers.handlers import OneWayHandler
@@ -13,6 +13,8 @@ from hypercache.wire import Capability, NodeType
 from hypercache.wire.messages import FilterUpdate
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.dispatcher import Changes
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.ring_view import RingView
@@ -23,7 +25,9 @@ if TYPE_CHECKING:
 class Filtering:
     """The filter components of a cache node or a proxy. A proxy has no ``keyspace`` and only receives filters."""
 
-    def __init__(self, ring: RingView, *, clock: Any, keyspace: Keyspace | None = None, changes: Changes | None = None) -> None:
+    def __init__(
+        self, ring: RingView, *, clock: IReactorTime, keyspace: Keyspace | None = None, changes: Changes | None = None
+    ) -> None:
         self.view = FilterView(clock)
         self.view.version = ring.committed.version
         self.pusher: FilterPusher | None = None  # sends the local filters to proxies; None on a proxy

@@ -18,6 +18,8 @@ from hypercache.store.cuckoo import CuckooFilter, hash_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.outbox import Change
     from hypercache.store import Keyspace, Store
 
@@ -97,7 +99,7 @@ class Filters:
 class StoreFilters(Filters, Sink):
     """Maintains the filters of a node's stores, as a sink of `Changes`. Has no filters and no cost until `activate`."""
 
-    def __init__(self, keyspace: Keyspace, *, clock: Any, wanted: Callable[[Store], bool]) -> None:
+    def __init__(self, keyspace: Keyspace, *, clock: IReactorTime, wanted: Callable[[Store], bool]) -> None:
         super().__init__()
         self._keyspace = keyspace
         self._clock = clock

@@ -14,6 +14,8 @@ from hypercache.wire.messages import FilterUpdate
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.proxy.filtering.filters import Filters
     from hypercache.store.cuckoo import CuckooFilter
@@ -39,7 +41,7 @@ class FilterPusher:
         self,
         filters: Filters,
         *,
-        clock: Any,
+        clock: IReactorTime,
         version: Callable[[], int],
         drain: Callable[[], None],
         wants: Callable[[PeerLink], bool] | None = None,

@@ -8,7 +8,7 @@ are only for stores that allow stale reads.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from twisted.logger import Logger
@@ -30,6 +30,8 @@ from hypercache.wire.messages import FilterUpdate
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
 
 _log = Logger()
@@ -50,7 +52,7 @@ class _PeerFilter(msgspec.Struct):
 class FilterView:
     """The filters received from other nodes."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._seconds: Callable[[], float] = clock.seconds
         self._log_limiter = LogLimiter(_log, clock, "faulty filters of other nodes")
         self._peer_filters: dict[tuple[int, str], _PeerFilter] = {}

@@ -18,6 +18,8 @@ from hypercache.slots import slot_of, slots_in
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire.messages import Invalidate
 
@@ -51,7 +53,7 @@ class NearReply(msgspec.Struct, frozen=True, gc=False):
 class NearCache:
     """A proxy's cache of values from async stores."""
 
-    def __init__(self, *, budget: int, max_age: float, stores: Iterable[str] = (), clock: Any) -> None:
+    def __init__(self, *, budget: int, max_age: float, stores: Iterable[str] = (), clock: IReactorTime) -> None:
         self._budget = budget  # memory limit in bytes; 0 disables the cache
         self._max_age = max_age  # maximum age of a served value, in seconds
         self._store_names = frozenset(stores)  # the stores to cache; empty for all

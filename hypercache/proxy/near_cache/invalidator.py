@@ -23,6 +23,8 @@ from hypercache.wire.messages import Invalidate, InvalidKey
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.outbox import Change
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.pubsub.tracking import Run
@@ -56,7 +58,7 @@ class Invalidator(Sink):
     """
 
     def __init__(
-        self, changes: Changes, *, clock: Any, view_of: Callable[[int], int], tracked_max: int = NEAR_TRACKED_MAX_COUNT
+        self, changes: Changes, *, clock: IReactorTime, view_of: Callable[[int], int], tracked_max: int = NEAR_TRACKED_MAX_COUNT
     ) -> None:
         self._changes = changes
         self._clock = clock

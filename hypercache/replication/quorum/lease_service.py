@@ -19,6 +19,7 @@ from hypercache.wire.messages import LeaseRequest, LeaseResponse
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.cluster_state.state import ControlState
@@ -71,7 +72,7 @@ class Log(Protocol):
 class LeaseService:
     """Grants leases on the leader."""
 
-    def __init__(self, log: Log, *, seconds: float, clock: Any) -> None:
+    def __init__(self, log: Log, *, seconds: float, clock: IReactorTime) -> None:
         self._log = log
         self._clock = clock
         self._grants = Grants(seconds)

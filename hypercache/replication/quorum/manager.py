@@ -39,6 +39,8 @@ from hypercache.wire.messages import GenericError, QuorumPull, QuorumRecords
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.dispatcher import Changes
     from hypercache.changes.outbox import Change
     from hypercache.cluster_state.state import ControlState, StoreDefinition
@@ -89,7 +91,7 @@ class QuorumStores(Sink):
         ring: RingView,
         *,
         link_to: Callable[[int], PeerLink | None],
-        clock: Any,
+        clock: IReactorTime,
         lease: float = LEASE_SECONDS,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         outbox_max: int = REPLICATION_OUTBOX_MAX_COUNT,

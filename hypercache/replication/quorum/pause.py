@@ -18,6 +18,8 @@ from hypercache.wire.messages import QuorumPause, QuorumPaused, QuorumResume
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
 
 
@@ -39,7 +41,7 @@ class HandoverPause:
         version: Callable[[], int],
         is_drained: Callable[[], bool],
         link_to: Callable[[int], PeerLink | None],
-        clock: Any,
+        clock: IReactorTime,
     ) -> None:
         self.requests: dict[int, Any] = {}
         self._own_id = own_id

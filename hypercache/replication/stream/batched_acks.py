@@ -12,6 +12,8 @@ from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT, JOINT_
 from hypercache.wire.messages import RecordsTaken
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
 
 
@@ -25,7 +27,7 @@ class _PendingAck(msgspec.Struct, eq=False):
 class BatchedAcks:
     """Sends one success response for several requests."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._open: dict[PeerLink, _PendingAck] = {}
         # Connections on which the compiled core is collecting acks.

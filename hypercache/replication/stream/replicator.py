@@ -32,6 +32,8 @@ from hypercache.wire.messages import ReplicateData
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.dispatcher import Changes
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.tracing import Tracer
@@ -57,7 +59,7 @@ _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 class Ring(Protocol):
     """The slot assignment; see `hypercache.replication.ring_view.RingView`."""
 
-    changed: list[Callable[[View, View], None]]
+    changed: list[Callable[[View, View], object]]
 
     @property
     def view(self) -> View:
@@ -101,7 +103,7 @@ class RingReplicator(Sink):
         changes: Changes,
         ring: Ring,
         *,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float],
         make_feed: Callable[[bool], Feed],
         replicas: int = REPLICAS_COUNT,

@@ -7,7 +7,7 @@ can be aborted and restarted at any time, because it skips the slots that are al
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
@@ -26,6 +26,8 @@ from hypercache.wire.messages import DigestResponse, GenericError, SlotPullRespo
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.apply import Applier
     from hypercache.replication.stream.replicator import RingReplicator
@@ -59,7 +61,9 @@ class AntiEntropy:
         jobs: the running jobs by member.
     """
 
-    def __init__(self, keyspace: Keyspace, replicator: RingReplicator, *, clock: Any, wall: Callable[[], float], rate: int) -> None:
+    def __init__(
+        self, keyspace: Keyspace, replicator: RingReplicator, *, clock: IReactorTime, wall: Callable[[], float], rate: int
+    ) -> None:
         self.keyspace = keyspace
         self.replicator = replicator
         self.clock = clock

@@ -23,6 +23,8 @@ from hypercache.slots import flags_of, slots_in
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.replication.sync.job import SyncJob
@@ -70,7 +72,7 @@ class CatchUp:
         ring: Ring,
         anti_entropy: AntiEntropy,
         *,
-        clock: Any,
+        clock: IReactorTime,
         stores: Callable[[], list[str]],
         has_failed: Callable[[], bool] = bool,
     ) -> None:

@@ -31,6 +31,8 @@ from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericE
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.errors import RequestError
     from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
@@ -84,7 +86,7 @@ class Failover:
         replicator: RingReplicator,
         inbound: InboundStreams,
         *,
-        clock: Any,
+        clock: IReactorTime,
         boot_of: Callable[[int], int | None],
     ) -> None:
         self.failed: dict[int, FailedNode] = {}

@@ -7,7 +7,7 @@ plan that unshards it until after the plan that shards it again.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.logger import Logger
 
@@ -17,6 +17,8 @@ from hypercache.replication.sync.handover import Handover
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -34,7 +36,7 @@ class StoreRing:
     """
 
     def __init__(self, ring: Ring, name: str, before: View) -> None:
-        self.changed: list[Callable[[View, View], None]] = []
+        self.changed: list[Callable[[View, View], object]] = []
         self.view = before
         self._ring = ring
         self._name = name
@@ -71,7 +73,13 @@ class SyncGroups:
     """
 
     def __init__(
-        self, ring: Ring, anti_entropy: AntiEntropy, failover: Failover, *, clock: Any, has_failed: Callable[[], bool] = bool
+        self,
+        ring: Ring,
+        anti_entropy: AntiEntropy,
+        failover: Failover,
+        *,
+        clock: IReactorTime,
+        has_failed: Callable[[], bool] = bool,
     ) -> None:
         self.changed: list[Callable[[], None]] = []
         self.waiting = object()

@@ -39,6 +39,8 @@ from hypercache.wire.messages import HandoverRequest, HandoverResponse
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.errors import RequestError
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -75,7 +77,7 @@ class Handover:
         catching_up: CatchUp,
         failover: Failover,
         *,
-        clock: Any,
+        clock: IReactorTime,
         stores: Callable[[], list[str]],
     ) -> None:
         self.waiting: bytearray | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
 
@@ -12,6 +12,8 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, HandoverResponse
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.dispatcher import Changes
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -30,7 +32,7 @@ STILL_SENDING: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "large changes ar
 class HandoverSource:
     """Handles HandoverRequest."""
 
-    def __init__(self, ring: Ring, changes: Changes, anti_entropy: AntiEntropy, *, clock: Any) -> None:
+    def __init__(self, ring: Ring, changes: Changes, anti_entropy: AntiEntropy, *, clock: IReactorTime) -> None:
         self._ring = ring
         self._changes = changes
         self._anti_entropy = anti_entropy

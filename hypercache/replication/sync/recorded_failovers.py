@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Literal, Protocol
 
 from hypercache.cluster_state.commands import ConfirmFailover
 from hypercache.cluster_state.failovers import may_serve
@@ -15,6 +15,8 @@ from hypercache.replication.sync.failover import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster_state.state import FailoverRecord, LogPosition
     from hypercache.replication.sync.failover import Failover
@@ -39,7 +41,7 @@ class LocalLog(Protocol):
 class RecordedFailovers:
     """Reads the records, and reports to them. There are none before `attach`."""
 
-    def __init__(self, own_id: int, failover: Failover, *, clock: Any) -> None:
+    def __init__(self, own_id: int, failover: Failover, *, clock: IReactorTime) -> None:
         self._own_id = own_id
         self._failover = failover
         self._clock = clock

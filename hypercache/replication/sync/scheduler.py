@@ -14,6 +14,8 @@ from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_M
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.replication.sync.rate_limit import RateLimit
 
     Work = Callable[[], int]
@@ -27,7 +29,7 @@ class SliceScheduler:
         pace: the bandwidth limit. Urgent work ignores it.
     """
 
-    def __init__(self, clock: Any, pace: RateLimit) -> None:
+    def __init__(self, clock: IReactorTime, pace: RateLimit) -> None:
         self._clock = clock
         self._pace = pace
         self._urgent: deque[Work] = deque()

@@ -39,6 +39,8 @@ from hypercache.slots import slot_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
@@ -171,7 +173,7 @@ class RemoteWaiter(Waiter):
 class WaitQueues:
     """The wait queues of a node."""
 
-    def __init__(self, server: ServerContext, clock: Any) -> None:
+    def __init__(self, server: ServerContext, clock: IReactorTime) -> None:
         self.blocked = 0
         self.attempts: set[Waiter] = set()  # the waiters that are being served
         self._server = server

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC
@@ -11,6 +11,8 @@ from hypercache.limits import FILL_LEASE_KEYS_MAX_BYTES, FILL_LEASES_MAX_COUNT
 if TYPE_CHECKING:
     import random
     from collections.abc import Iterable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
@@ -25,7 +27,7 @@ class FillLeaseIssuer:
     Tokens are random, so none is valid again after a restart or on another node.
     """
 
-    def __init__(self, clock: Any, rng: random.Random) -> None:
+    def __init__(self, clock: IReactorTime, rng: random.Random) -> None:
         self._clock = clock
         self._rng = rng
         self._active = self._key_bytes = 0

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from hypercache.errors import CommandError
 from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
@@ -19,6 +19,8 @@ from hypercache.resp.replies import Pieces, error
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorThreads, IReactorTime
 
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command, Walk
@@ -55,8 +57,9 @@ def _note_and_reply(session: Session, request: list[bytes], done: Done, reply: b
 class StepScheduler:
     """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds."""
 
-    def __init__(self, clock: Any, timer: Callable[[], float]) -> None:
+    def __init__(self, clock: IReactorTime, timer: Callable[[], float]) -> None:
         self._clock = clock
+        self._threads = cast("IReactorThreads", clock)  # only a command that hands work to a thread needs a real reactor
         self._timer = timer
         # The running walks, each with the value to send when it resumes.
         self._running: deque[tuple[Session, Walk, Done, Any]] = deque()
@@ -134,7 +137,7 @@ class StepScheduler:
         if self._running:
             self._clock.callLater(STEP_PAUSE_SECONDS, self._run_slice)
         if work is not None:
-            self._clock.callInThread(self._work, work, partial(self._add, session, walk, done))
+            self._threads.callInThread(self._work, work, partial(self._add, session, walk, done))
         elif reply is not None:
             done(reply)
 
@@ -144,4 +147,4 @@ class StepScheduler:
             result = work()
         except Exception as failure:  # noqa: BLE001 - the client must still get a reply
             result = failure
-        self._clock.callFromThread(then, result)
+        self._threads.callFromThread(then, result)

@@ -19,6 +19,8 @@ from hypercache.resp.replies import error
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.context import ServerContext
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -32,9 +34,10 @@ LEFT: Final = object()
 class ScriptScheduler:
     """Runs one suspendable piece of work at a time."""
 
+    _clock: IReactorTime  # set together with `switch`
+
     def __init__(self, server: ServerContext) -> None:
         self._server = server
-        self._clock: Any = None
         # Runs work in the greenlet, and returns its result or the suspension marker. None without a clock.
         self.switch: Callable[[Work], Any] | None = None
         self.suspended = False
@@ -56,12 +59,12 @@ class ScriptScheduler:
         self._callbacks: list[Callable[[], None]] = []
 
     @property
-    def clock(self) -> Any:
+    def clock(self) -> IReactorTime | None:
         """The reactor. If None, work is never suspended."""
-        return self._clock
+        return None if self.switch is None else self._clock
 
     @clock.setter
-    def clock(self, clock: Any) -> None:
+    def clock(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._greenlet = greenlet(self._serve)
         self.switch = self._greenlet.switch

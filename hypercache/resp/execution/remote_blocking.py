@@ -26,6 +26,8 @@ from hypercache.values import type_name_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
 
@@ -75,7 +77,7 @@ class RemoteSubscriptions:
     def __init__(
         self,
         server: ServerContext,
-        clock: Any,
+        clock: IReactorTime,
         on_ready: Callable[[StoreLike, bytes, str], None],
         waited: Callable[[StoreLike, bytes, str], float],
     ) -> None:

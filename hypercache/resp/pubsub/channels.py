@@ -10,6 +10,8 @@ from hypercache.resp.replies import bulk
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.session import Session
 
 CHANNEL: Final = 0
@@ -38,7 +40,7 @@ class Channels:
     """A node's subscriptions."""
 
     def __init__(self) -> None:
-        self.clock: Any = None  # the reactor; if None, messages are sent immediately
+        self.clock: IReactorTime | None = None  # the reactor; if None, messages are sent immediately
         self.fan_out: Any = None  # batches the messages of one reactor iteration (`hypercache.core`); optional
         self._subscribers: dict[Name, dict[Session, None]] = {}
         self._globs: dict[bytes, Glob] = {}

@@ -18,6 +18,8 @@ from hypercache.resp.replies import array, bulk, bulks, integer, nil, push
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
@@ -221,7 +223,7 @@ class Trackers:
     """All tracking clients of a node."""
 
     def __init__(self) -> None:
-        self.clock: Any = None  # the reactor; if None, the caller must send the invalidations
+        self.clock: IReactorTime | None = None  # the reactor; if None, the caller must send the invalidations
         self.here = TrackingTable()  # reads from local stores
         self.elsewhere = TrackingTable()  # reads from other nodes
         self.prefixes: dict[bytes, dict[Tracking, None]] = {}  # broadcast subscribers by prefix

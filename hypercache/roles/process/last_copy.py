@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -12,6 +12,8 @@ from hypercache.limits import LAST_COPY_ABSENT_SECONDS, LAST_COPY_POLL_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.cluster_state.state import ControlState, Member
@@ -38,7 +40,7 @@ class LastCopy:
         keyspace: Keyspace,
         *,
         link_to: Callable[[int], PeerLink | None],
-        clock: Any,
+        clock: IReactorTime,
     ) -> None:
         self._control = control
         self._ring = ring

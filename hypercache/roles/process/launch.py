@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, MutableMapping
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.roles.role import Role
 
 _log = Logger()
@@ -46,7 +47,7 @@ class Launch(Service):
         make: Callable[[Settings], Role],
         settings: Settings,
         read: Callable[[], Settings],
-        reactor: Any,
+        reactor: IReactor,
         twistd: MutableMapping[str, Any] | None,
     ) -> None:
         self._make = make

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -12,6 +12,8 @@ from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
 _log = Logger()
 
@@ -27,7 +29,7 @@ class ReadinessWait:
         timeout: returns how long to wait without progress in the current situation, in seconds.
     """
 
-    def __init__(self, reason: Callable[[], str], timeout: Callable[[], float], clock: Any) -> None:
+    def __init__(self, reason: Callable[[], str], timeout: Callable[[], float], clock: IReactorTime) -> None:
         self.done: Deferred[None] = Deferred()
         self._reason = reason
         self._timeout = timeout

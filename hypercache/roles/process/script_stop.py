@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -10,13 +10,15 @@ from twisted.logger import Logger
 from hypercache.limits import SCRIPT_SLICE_SECONDS
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.dispatcher import Changes
     from hypercache.resp import ServerContext
 
 _log = Logger()
 
 
-async def finish_script(server: ServerContext, changes: Changes, clock: Any, timeout: float) -> None:
+async def finish_script(server: ServerContext, changes: Changes, clock: IReactorTime, timeout: float) -> None:
     """Wait up to ``timeout`` seconds for the running script or transaction, then abandon it (`ScriptScheduler.abandoned`).
 
     Its writes cannot be undone in memory. So after that no change is logged or replicated, and no snapshot may be taken.

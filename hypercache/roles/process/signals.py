@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
 
 _USER_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -15,7 +18,7 @@ def block_signals() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_USER_SIGNALS, *_STOP_SIGNALS))
 
 
-def install_signal_handlers(reactor: Any, on_sighup: Callable[[], None]) -> None:
+def install_signal_handlers(reactor: IReactor, on_sighup: Callable[[], None]) -> None:
     """Install the handlers and unblock the signals. Do not pass the `EpollReactor`: interrupted code may hold its lock."""
     signal.signal(signal.SIGHUP, lambda number, frame: reactor.callFromThread(on_sighup))
     for number in (signal.SIGUSR1, signal.SIGUSR2):

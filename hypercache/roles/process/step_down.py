@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
@@ -14,6 +14,8 @@ from hypercache.resp import RequestParser, ServerContext, engine_for
 from hypercache.resp.session import internal_session
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream.replicator import RingReplicator
@@ -22,7 +24,7 @@ _log = Logger()
 _COUNT = b"*1\r\n$6\r\nDBSIZE\r\n"
 
 
-async def deliver_bulk(replicator: RingReplicator, deadline: float, clock: Any) -> None:
+async def deliver_bulk(replicator: RingReplicator, deadline: float, clock: IReactorTime) -> None:
     """If large changes are in transit, wait until the replicas have them, or until ``deadline`` in reactor time.
 
     They take longer than the other waits of a stop, and what no replica has is discarded when this node returns.
@@ -40,7 +42,7 @@ async def deliver_bulk(replicator: RingReplicator, deadline: float, clock: Any) 
         await deferLater(clock, BULK_POLL_SECONDS)
 
 
-async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView, clock: Any) -> None:
+async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView, clock: IReactorTime) -> None:
     """Hand this node's slots to other nodes, and wait up to `STEP_DOWN_SECONDS` until they serve them.
 
     DBSIZE is the probe: it is answered only when every slot of the store is served.
@@ -61,7 +63,7 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
         _log.warn("other nodes have not taken over all of this node's slots; stopping anyway")
 
 
-def _served(server: ServerContext, name: str, clock: Any) -> Deferred[bytes]:
+def _served(server: ServerContext, name: str, clock: IReactorTime) -> Deferred[bytes]:
     """Run DBSIZE on a store and return the reply."""
     served: Deferred[bytes] = Deferred()
     store = server.keyspace.named(name)

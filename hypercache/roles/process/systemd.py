@@ -6,10 +6,13 @@ import os
 import socket
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING
 
 from hypercache.limits import SERVICE_MANAGER_EXTEND_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
 
 
 class ServiceManager:
@@ -19,7 +22,7 @@ class ServiceManager:
     process.
     """
 
-    def __init__(self, environment: Mapping[str, str], clock: Any) -> None:
+    def __init__(self, environment: Mapping[str, str], clock: IReactorTime) -> None:
         address = environment.get("NOTIFY_SOCKET", "")
         # A leading @ stands for the zero byte of an abstract socket name.
         self._address = "\0" + address[1:] if address.startswith("@") else address

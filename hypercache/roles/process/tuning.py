@@ -19,6 +19,8 @@ from hypercache.limits import FAILED_STOP_SECONDS
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from hypercache.net.reactor.interfaces import IReactor
+
 _log = Logger()
 _FREE_MEMORY_BYTES: Final = 16 << 20
 _SCRIPT_LEVELS: Final = (LogLevel.debug, LogLevel.debug, LogLevel.info, LogLevel.warn)
@@ -57,7 +59,7 @@ def keep_free_memory() -> None:
     bytes(_FREE_MEMORY_BYTES // 2)
 
 
-def use_monotonic_clock(reactor: Any) -> None:
+def use_monotonic_clock(reactor: IReactor) -> None:
     """Make a reactor's timers follow a monotonic clock. It includes suspended time, so that a lease ends during sleep."""
     clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     read = time.clock_gettime
@@ -66,12 +68,12 @@ def use_monotonic_clock(reactor: Any) -> None:
     if COMPILED:
         from hypercache.core._compiled import seconds_by
 
-        reactor.seconds = partial(seconds_by, clock, offset)
+        reactor.seconds = partial(seconds_by, clock, offset)  # type: ignore[method-assign]
     else:
-        reactor.seconds = lambda: offset + read(clock)
+        reactor.seconds = lambda: offset + read(clock)  # type: ignore[method-assign]
 
 
-def stop_once(reactor: Any) -> None:
+def stop_once(reactor: IReactor) -> None:
     """Make repeated calls of ``reactor.stop`` harmless. Otherwise a second Ctrl-C or signal is logged as an error."""
     stop = reactor.stop
     stopped = False
@@ -82,10 +84,10 @@ def stop_once(reactor: Any) -> None:
             stop()
             stopped = True
 
-    reactor.stop = stop_first
+    reactor.stop = stop_first  # type: ignore[method-assign]
 
 
-def abort_start(reactor: Any, failure: Any) -> str:
+def abort_start(reactor: IReactor, failure: Any) -> str:
     """Log why the start failed and stop the process with exit code 1. Return the message."""
     if failure.check(ConfigurationError, PluginError, StorageError, BackendError):
         _log.critical("cannot start: {reason}", reason=failure.getErrorMessage())
@@ -100,7 +102,7 @@ def abort_start(reactor: Any, failure: Any) -> str:
     return f"cannot start: {failure.getErrorMessage()}"
 
 
-def exit_after_failure(reactor: Any) -> None:
+def exit_after_failure(reactor: IReactor) -> None:
     """Stop a process whose event loop has failed, with exit code 1, so that its supervisor restarts it."""
     atexit.register(os._exit, 1)
     reactor.callLater(FAILED_STOP_SECONDS, os._exit, 1)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import combinations
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -38,13 +38,16 @@ from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.storage_tier.backends.registry import backend_named
 from hypercache.store import built_in_policies, policy_named
 
+if TYPE_CHECKING:
+    from hypercache.net.reactor.interfaces import IReactor
+
 PORTS: Final = {"node": ("resp", "cluster", "admin"), "proxy": ("resp", "cluster", "admin"), "storage": ("cluster", "admin")}
 """The ports of each role."""
 
 _HIGHEST_PORT: Final = 65535
 
 
-def validation_errors(reading: Reading, role: str, reactor: Any) -> list[str]:
+def validation_errors(reading: Reading, role: str, reactor: IReactor) -> list[str]:
     """Return the errors in a role's settings, one line each, prefixed with the origin of the setting.
 
     Plug-ins check their settings only when the role is built. ``role`` is a key of `PORTS`. ``reactor`` is passed on, and not run.
@@ -69,7 +72,7 @@ def validation_warnings(reading: Reading, role: str) -> list[str]:
     return [reading.placed(each) for each in check_exposure(reading.settings, sections, uses_users_file=role == "node")]
 
 
-def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> Iterator[Callable[[], object]]:
+def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) -> Iterator[Callable[[], object]]:
     """Yield the checks. Each may raise ConfigurationError."""
     for section in PORTS[role]:
         yield partial(make_endpoint, getattr(settings, section).listen, f"{section}.listen", reactor)

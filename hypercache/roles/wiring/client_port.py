@@ -6,7 +6,7 @@ import secrets
 import time
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Unpack
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -40,6 +40,8 @@ from hypercache.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.config import RespSettings, Settings
@@ -119,7 +121,7 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     server.database_map.update({})
 
 
-def connect_scripts(server: ServerContext, changes: Changes, reactor: Any) -> None:
+def connect_scripts(server: ServerContext, changes: Changes, reactor: IReactorTime) -> None:
     """Let scripts write to the log and be suspended. The changes of a suspended script are dispatched when it has ended."""
     server.scheduler.clock = reactor
     server.scheduler.on_idle = changes.schedule_dispatch
@@ -146,7 +148,7 @@ def share_parameters(context: RoleContext, server: ServerContext, cluster_port: 
     cluster_port.add_handler(overrides.handler())
 
 
-async def close_clients_gracefully(clients: ClientFactory, clock: Any) -> None:
+async def close_clients_gracefully(clients: ClientFactory, clock: IReactorTime) -> None:
     """Stop reading commands, wait up to `DRAIN_SECONDS` for pending replies, then close the clients."""
     waiting = clients.server.waiting
     if waiting is not None and waiting.stop():

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.nodes.members import LinkWatcher
     from hypercache.config import ClusterSettings, Settings
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tracing import Tracer
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
@@ -81,7 +82,7 @@ class ClusterPort:
         plugins: Plugins,
         *,
         keyspace: Keyspace,
-        reactor: Any,
+        reactor: IReactor,
         rng: random.Random,
         wall: Callable[[], float],
         tracer: Tracer,

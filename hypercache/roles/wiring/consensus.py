@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.cluster.clients.member_commands import MemberCommands
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from hypercache.changes.version_vectors import Resolver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.persistence.identity import Identity
     from hypercache.resp import ServerContext
     from hypercache.resp.databases import DatabaseMap
@@ -64,7 +65,7 @@ class ConsensusWiring:
         policies: Mapping[str, EvictionPolicy],
         resolvers: Mapping[str, Resolver],
         *,
-        reactor: Any,
+        reactor: IReactor,
         rng: random.Random,
         failed: Callable[[BaseException], None],
         drain_clients: Callable[[], Deferred[None]],

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.tracking import RemoteTracking
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.clients.barrier import ClusterBarrier
     from hypercache.cluster.clients.pubsub import PrefixInterest
     from hypercache.resp import ServerContext
@@ -18,7 +20,7 @@ def connect_notifications(
     server: ServerContext,
     cluster_port: ClusterPort,
     barrier: ClusterBarrier,
-    clock: Any,
+    clock: IReactorTime,
     on_prefix_interest: PrefixInterest = lambda *_: None,
 ) -> RemoteTracking:
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the receiver of the invalidations."""

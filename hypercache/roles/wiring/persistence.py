@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.config import PersistenceSettings
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.persistence.identity import Identity
     from hypercache.store import Keyspace, Store
 
@@ -46,7 +47,7 @@ _PERSISTENT_MODES: Final = ("snapshot", "log")
 _Result = TypeVar("_Result")
 
 
-def _journals(reactor: Any) -> tuple[JournalThread | KernelJournal, JournalThread]:
+def _journals(reactor: IReactor) -> tuple[JournalThread | KernelJournal, JournalThread]:
     return make_journal(reactor), JournalThread(reactor, "stores")
 
 
@@ -67,7 +68,7 @@ class LocalPersistence:
         changes: Changes,
         *,
         data_dir: Path,
-        reactor: Any,
+        reactor: IReactor,
         failed: Callable[[BaseException], None],
         stop: Callable[[], None],
         epochs: SyncedEpochs | None = None,

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 
 _log = Logger()
@@ -41,7 +42,7 @@ class Ports:
     endpoint or unusable certificates.
     """
 
-    def __init__(self, settings: Settings, sections: Iterable[str], reactor: Any) -> None:
+    def __init__(self, settings: Settings, sections: Iterable[str], reactor: IReactor) -> None:
         self._settings = settings
         self._reactor = reactor
         # The values as configured.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.monitored import MonitoredCluster
@@ -30,6 +30,8 @@ from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.clients.barrier import ClusterBarrier
     from hypercache.cluster.control.control_plane import ControlPlane
@@ -68,7 +70,7 @@ class RoutingWiring:
         cluster_port: ClusterPort,
         barrier: ClusterBarrier,
         *,
-        reactor: Any,
+        reactor: IReactorTime,
         tracer: Tracer,
         wall: Callable[[], float] = time.time,
         own_addresses: Callable[[], tuple[str, str]] | None = None,

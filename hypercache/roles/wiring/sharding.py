@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.apply import Applier
 from hypercache.cluster.control.data_plane import DataPlane
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.cluster_state.commands import ConfirmFailover
@@ -56,7 +57,7 @@ class ShardingWiring(DataPlane):
         identity: Identity,
         keyspace: Keyspace,
         *,
-        reactor: Any,
+        reactor: IReactorTime,
         tracer: Tracer,
         alone: bool,
         epochs: QuorumPersistence | None = None,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.store import Keyspace, Store
 
 QUEUE_DIRECTORY: Final = "queue"
@@ -41,7 +42,7 @@ class StorageTier:
         *,
         state: Callable[[], ControlState],
         link_to: Callable[[int], PeerLink | None],
-        reactor: Any,
+        reactor: IReactor,
     ) -> None:
         self._keyspace = keyspace
         self._state = state

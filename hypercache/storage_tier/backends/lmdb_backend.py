@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 _PREFIX: Final = struct.Struct(">IH")
 _TIME: Final = struct.Struct(">Q")
@@ -67,7 +68,7 @@ class LMDBBackendFactory:
 
     name = "lmdb"
 
-    def backend(self, settings: Settings, reactor: Any) -> ThreadedBackend:
+    def backend(self, settings: Settings, reactor: IReactor) -> ThreadedBackend:
         """Return the backend for a storage node."""
         path = Path(settings.storage.path or Path(settings.node.data_dir) / "storage")
         return ThreadedBackend(LMDBEngine(path), reactor)

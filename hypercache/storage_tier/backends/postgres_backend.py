@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 _NAME_MAX_BYTES: Final = 1024
 """A PostgreSQL index entry must fit in a third of an 8 KiB page."""
@@ -47,7 +48,7 @@ class PostgresBackendFactory:
 
     name = "postgres"
 
-    def backend(self, settings: Settings, reactor: Any) -> ThreadedBackend:
+    def backend(self, settings: Settings, reactor: IReactor) -> ThreadedBackend:
         """Return the backend for a storage node. Raises ConfigurationError if the URL is invalid or psycopg is missing."""
         url = server_url(settings.storage.url, ("postgresql://", "postgres://"), "postgresql://USER@HOST/DATABASE")
         try:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 _FLOORS: Final = b"hc:floors"
 _SWEPT: Final = b"hc:swept"
@@ -57,7 +58,7 @@ class RedisBackendFactory:
 
     name = "redis"
 
-    def backend(self, settings: Settings, reactor: Any) -> ThreadedBackend:
+    def backend(self, settings: Settings, reactor: IReactor) -> ThreadedBackend:
         """Return the backend for a storage node. Raises ConfigurationError if the URL is invalid or redis-py is missing."""
         url = server_url(settings.storage.url, _SCHEMES, "redis://:PASSWORD@HOST:PORT/0")
         try:

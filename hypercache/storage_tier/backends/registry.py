@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 
 def built_in_backends() -> tuple[Any, ...]:
@@ -20,7 +21,7 @@ def built_in_backends() -> tuple[Any, ...]:
     return (LMDBBackendFactory(), RedisBackendFactory(), PostgresBackendFactory())
 
 
-def backend_named(settings: Settings, plugins: Mapping[str, Any], reactor: Any) -> Any:
+def backend_named(settings: Settings, plugins: Mapping[str, Any], reactor: IReactor) -> Any:
     """Return the unopened backend that ``storage.backend`` names.
 
     Raises ConfigurationError if the name is unknown or the backend's settings are incomplete.

@@ -23,6 +23,7 @@ from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord, latest
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.storage_tier.backends.blocking_api import StorageEngine
 
     _PendingRead = tuple[str, Sequence[bytes], Deferred[list[StoredRecord | None]]]
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 class ThreadedBackend:
     """Implements `IStorageBackend` on a `hypercache.storage_tier.backends.blocking_api.StorageEngine`."""
 
-    def __init__(self, engine: StorageEngine, reactor: Any) -> None:
+    def __init__(self, engine: StorageEngine, reactor: IReactor) -> None:
         self.name = engine.name
         self._engine = engine
         self._reactor = reactor

@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hypercache.config import Settings
+    from hypercache.net.reactor.interfaces import IReactor
 
 
-def loader_named(settings: Settings, factories: Mapping[str, Any], reactor: Any) -> Any:
+def loader_named(settings: Settings, factories: Mapping[str, Any], reactor: IReactor) -> Any:
     """Return the `ILoader` that ``loading.loader`` names, or None if it is not set.
 
     Raises ConfigurationError if the name is unknown or the settings are incomplete, and PluginError if the factory does not return

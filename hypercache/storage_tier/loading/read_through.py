@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.config import LoadingSettings
     from hypercache.store import Keyspace, Store
 
@@ -93,7 +95,7 @@ class _LoadGroup:
 
     __slots__ = ("_clock", "_done", "_error", "_missing", "_returned")
 
-    def __init__(self, clock: Any, done: Waiter) -> None:
+    def __init__(self, clock: IReactorTime, done: Waiter) -> None:
         self._clock = clock
         self._done = done
         self._error: str | None = None
@@ -132,7 +134,7 @@ class OriginSource:
         settings: LoadingSettings,
         *,
         keyspace: Keyspace,
-        clock: Any,
+        clock: IReactorTime,
         wall: Callable[[], float],
         rng: random.Random,
         changed: Callable[[], None],

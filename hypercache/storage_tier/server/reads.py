@@ -35,6 +35,8 @@ from hypercache.wire.messages import Command, CommandReply, GenericError
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.factory import PeerContext
 
     Reading = Callable[["ReadHandler", str, list[bytes]], Deferred[bytes]]
@@ -65,7 +67,7 @@ class ReadHandler:
     message_type = Command.TYPE
     requires_auth = True
 
-    def __init__(self, backend: Any, max_frame: int, *, node_id: int, wall: Callable[[], float], clock: Any) -> None:
+    def __init__(self, backend: Any, max_frame: int, *, node_id: int, wall: Callable[[], float], clock: IReactorTime) -> None:
         self._backend = backend
         # Maximum reply payload in bytes. The reply to a request for a single record may exceed it.
         self._max_frame = max_frame

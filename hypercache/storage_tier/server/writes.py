@@ -22,6 +22,8 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.changes.units import Part
 
 _log = Logger()
@@ -43,7 +45,9 @@ class WriteHandler:
     For the links it takes the role of `hypercache.changes.apply.Applier`.
     """
 
-    def __init__(self, backend: Any, *, node_id: int, batch: int, skew_max_ms: int, wall: Callable[[], float], clock: Any) -> None:
+    def __init__(
+        self, backend: Any, *, node_id: int, batch: int, skew_max_ms: int, wall: Callable[[], float], clock: IReactorTime
+    ) -> None:
         self._backend = BatchBisector(backend, node_id=node_id, wall=wall)
         self._batch = batch  # record count that triggers a write before the socket read ends
         self._skew_max_ms = skew_max_ms

@@ -40,6 +40,8 @@ from hypercache.store.replica import is_same_write
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.storage_tier.client import StorageClient
     from hypercache.storage_tier.read_through import ReadThrough
@@ -81,7 +83,7 @@ class Backfill:
         link_to: Callable[[int], PeerLink | None],
         queue_max: int,
         rate: int,
-        clock: Any,
+        clock: IReactorTime,
     ) -> None:
         self._keyspace = keyspace
         self._queue = queue

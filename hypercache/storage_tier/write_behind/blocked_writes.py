@@ -19,6 +19,8 @@ from hypercache.resp.execution.local_run import NOT_YET
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     Done = Callable[[str | None], None]
 
 
@@ -39,7 +41,7 @@ class BlockedWrites:
     fail immediately until the tier makes progress again.
     """
 
-    def __init__(self, *, timeout: float, trouble: Callable[[], str], clock: Any) -> None:
+    def __init__(self, *, timeout: float, trouble: Callable[[], str], clock: IReactorTime) -> None:
         self._timeout = timeout  # seconds without progress before commands fail
         self._trouble = trouble
         self._clock = clock

@@ -24,6 +24,8 @@ from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.store import Store
     from hypercache.store.replica import Record
 
@@ -41,7 +43,7 @@ class _LargeValue(msgspec.Struct):
 class LargeValues:
     """Chooses between a delta and a full record for each change, and schedules the full writes."""
 
-    def __init__(self, bring: Callable[[Name], None], *, clock: Any) -> None:
+    def __init__(self, bring: Callable[[Name], None], *, clock: IReactorTime) -> None:
         self._send_full = bring  # called when a value is due; must queue the full value or postpone it
         self._clock = clock
         self._tracked: dict[Name, _LargeValue] = {}

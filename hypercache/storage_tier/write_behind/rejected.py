@@ -5,10 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
 from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS, STORAGE_RETRY_SECONDS
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
 
 NO_STAMP: Final = 1 << 128
 """Later than any real stamp."""
@@ -23,7 +26,7 @@ class RejectedChanges:
     while rejections continue. It resets when a retry round succeeds, or when nothing was due for the maximum delay.
     """
 
-    def __init__(self, bring_again: Callable[[list[int]], None], *, clock: Any) -> None:
+    def __init__(self, bring_again: Callable[[list[int]], None], *, clock: IReactorTime) -> None:
         self._retry = bring_again  # called with a batch of numbers, oldest first
         self._clock = clock
         self._stamps: dict[int, int] = {}

@@ -33,6 +33,8 @@ from hypercache.wire.parts import Payload, Pieces
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.storage_tier.write_behind.queue import QueuedChange
 
@@ -58,7 +60,7 @@ class Sender:
         taken: Callable[[], None],
         progressed: Callable[[], None],
         refused: Callable[[QueuedChange], None],
-        clock: Any,
+        clock: IReactorTime,
     ) -> None:
         self.node_id = node_id
         self.position = 0  # all changes up to this number are acknowledged

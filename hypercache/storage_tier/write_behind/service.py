@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.config import StorageSettings
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.resp.table import Command
     from hypercache.store import Keyspace, Store
 
@@ -66,7 +67,7 @@ class WriteBehind(Sink):
         settings: StorageSettings,
         *,
         link_to: Callable[[int], PeerLink | None],
-        clock: Any,
+        clock: IReactor,
         is_backed: Callable[[Store], bool] = lambda store: True,
     ) -> None:
         self._file = file

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.control.data_plane import DataPlane
     from hypercache.cluster.control.reconciler import Reconciler
     from hypercache.cluster_state.state import ControlState
@@ -38,7 +40,7 @@ class SimulatedControl(ControlPlane):
         identity: Any,
         log: SimulatedLog,
         *,
-        clock: Any,
+        clock: IReactorTime,
         rng: random.Random,
         on_applied: Callable[[ControlState, ControlState], None],  # called with the states before and after each entry
         since: int,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import hiredis
 from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.cluster_state.state import ControlState
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.store import Store
     from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.world import World
@@ -111,7 +112,7 @@ class SimulatedNode:
             replication=self.sharding.replication,
             applier=self.sharding.applier,
             on_peer_clock=self.sharding.clock_skew.on_peer_clock,
-            reactor=clock,
+            reactor=cast("IReactor", clock),
             rng=rng,
             wall=host.wall,
             tracer=tracer,

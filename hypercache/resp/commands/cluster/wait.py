@@ -19,6 +19,8 @@ from hypercache.resp.table import Command, command
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
 
@@ -107,7 +109,7 @@ class WaitService:
     A query goes to all nodes, or only to the primary of an unsharded store, so that a failed replica does not delay it.
     """
 
-    def __init__(self, server: ServerContext, written: ReplicationProgress, clock: Any) -> None:
+    def __init__(self, server: ServerContext, written: ReplicationProgress, clock: IReactorTime) -> None:
         self.written = written
         self._server = server
         self._clock = clock
