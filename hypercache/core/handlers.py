@@ -42,7 +42,7 @@ class ReplicationFastPath(ABC):
         """Apply the records of a unit from index ``first`` on. Return False if the message must go to ``handle``."""
 
     @abstractmethod
-    def watch(self, line: Any) -> None:
+    def watch(self, conn: Any) -> None:
         """Make sure that the acknowledgements that the core has batched on a connection are sent in time."""
 
 

@@ -79,7 +79,7 @@ ATTRIBUTES: Final = {
     "net.layers.pipeline": {"LayerPipeline": {"is_there": "has_layers"}},
     "net.peers.dispatcher": {"Dispatcher": {"answering": "responder", "out_of_layers": "dispatch_frames"}},
     "net.peers.factory": {"PeerFactory": {"before_answers": "before_responses", "last_answer": "last_response"}},
-    "net.peers.fast_path": {"FastPath": {"answering": "responder", "hears": "is_receiving"}},
+    "net.peers.fast_path": {"FastPath": {"answering": "responder", "hears": "is_receiving", "line": "conn"}},
     "net.peers.handshake": {"Negotiation": {"said": "own_greeting"}},
     "net.peers.pending_requests": {"PendingRequests": {"answer_in_order": "deliver_in_order"}},
     "net.peers.protocol": {
@@ -97,6 +97,7 @@ ATTRIBUTES: Final = {
         }
     },
     "net.peers.protocol_errors": {"FrameError": {"takes_turn": "in_order"}},
+    "net.peers.sender": {"SendingLink": {"line": "conn"}},
     "net.peers.shutdown": {"GracefulShutdown": {"heard": "on_goodbye"}},
     "net.peers.write_queue": {"WriteQueue": {"crowded": "is_backlogged", "put_made": "put_encoded", "stir": "schedule_flush"}},
     "net.reactor.epoll": {"EpollReactor": {"door": "event_loop"}},
@@ -392,6 +393,7 @@ ATTRIBUTES: Final = {
         }
     },
     "routing.scatter_gather": {"ScatterGather": {"ask_others": "run_on_others"}},
+    "scripting.runtime": {"Runtime": {"stage": "core_runtime"}},
     "storage_tier.client": {"StorageClient": {"tell_filled": "mark_filled"}},
     "storage_tier.loading.read_through": {"OriginSource": {"figures": "stats"}},
     "storage_tier.read_through": {"ReadThrough": {"is_whole": "is_complete"}},

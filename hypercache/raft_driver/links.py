@@ -60,7 +60,7 @@ class Links:
         self._pending_requests: dict[int, tuple[Deferred[Message], PeerLink]] = {}
         # Links that buffer their output until `flush`: Python links, and connections of the compiled core.
         self._written: list[PeerLink] = []
-        self._lines: list[Any] = []
+        self._connections: list[Any] = []
         self._stopped = False
 
     def send(self, outbound: Outbound) -> None:
@@ -74,15 +74,15 @@ class Links:
                 if response.__class__ is Deferred or message.LAYOUT is None:
                     self._gather(source)
                 else:
-                    self._lines.append(source.line)
+                    self._connections.append(source.conn)
                 response.callback(message)
             return
         link = self._link_to(outbound.to)
         if link is None or not link.extended:
             return
         sink = partial(self._answered, outbound.to, outbound.exchange)
-        if link.line is not None and link.line.gather(message, sink, self._timeout):
-            self._lines.append(link.line)
+        if link.conn is not None and link.conn.gather(message, sink, self._timeout):
+            self._connections.append(link.conn)
             return
         self._gather(link)
         try:
@@ -96,8 +96,8 @@ class Links:
 
     def flush(self) -> None:
         """Write the buffered messages. A link that is processing a read writes them with that read's responses."""
-        while self._lines:
-            self._lines.pop(0).flush()
+        while self._connections:
+            self._connections.pop(0).flush()
         while self._written:
             outgoing = self._written.pop(0).outgoing
             outgoing.batching = False

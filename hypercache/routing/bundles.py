@@ -56,7 +56,7 @@ class Bundles:
         bundle.deadline = self._clock.seconds() + self._timeout
         link = forwarding.usable_link(bundle.node)
         if link is not None and not forwarding.is_full(count, size):
-            self._remember(bundle.node, link.line)
+            self._remember(bundle.node, link.conn)
             retain = bundle.writes and forwarding.retains_values(bundle.session, count, size)
             try:
                 (link.kept if retain else link).ask(
@@ -71,10 +71,11 @@ class Bundles:
         for forwarded_batch in bundle.untaken():
             forwarding.send(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline))
 
-    def _remember(self, node: int, line: Any) -> None:
+    def _remember(self, node: int, conn: Any) -> None:
         """Cache the compiled connection for a node's next bundles, and drop those of closed links."""
-        if self.queue.lines.get(node) is not line:
-            self.queue.lines = {each: known for each, known in self.queue.lines.items() if known and known.is_usable} | {node: line}
+        if self.queue.connections.get(node) is not conn:
+            usable = {each: known for each, known in self.queue.connections.items() if known and known.is_usable}
+            self.queue.connections = usable | {node: conn}
 
     def handle_failure(self, bundle: Any, response: Message | RequestError) -> None:
         """Handle an error received instead of a bundle's replies."""

@@ -114,7 +114,7 @@ class Runtime:
             "memory": memory / 1024,
         }
         # The compiled core's handle on this Lua state. If the core is present but cannot attach, None and the reason.
-        self.stage, self.slow_reason = _attach_core(lua, memory, provided)
+        self.core_runtime, self.slow_reason = _attach_core(lua, memory, provided)
         parts = lua.table_from({part.encode(): _chunk(lua, part) for part in _LUA_MODULES})
         sandbox = _chunk(lua, "sandbox")(lua.table_from({name.encode(): each for name, each in provided.items()}), parts)
         self._compile, self._run, self._run_many = sandbox[b"compile"], sandbox[b"run"], sandbox[b"run_many"]
@@ -139,11 +139,11 @@ class Runtime:
 
     def known(self, body: Any, *, named: bool, is_plain: bool, reads_only: bool) -> Any:
         """Register a script with the compiled core and return its handle, or None if the core does not run scripts."""
-        if self.stage is None or not self.stage.serves:
+        if self.core_runtime is None or not self.core_runtime.serves:
             return None
         from hypercache.core._compiled import CachedScript
 
-        return CachedScript(self.stage, self._keep(body), named, is_plain, reads_only)
+        return CachedScript(self.core_runtime, self._keep(body), named, is_plain, reads_only)
 
     def forget(self, known: Any) -> None:
         """Release a script's handle in the compiled core."""
@@ -213,11 +213,11 @@ def _attach_core(lua: Any, memory: int, provided: dict[str, Any]) -> tuple[Any, 
     enter = load(path, b"luaopen_hypercache")
     if isinstance(enter, tuple):
         return None, f"lupa {lupa.__version__} cannot load the compiled core: {_decode(enter[1])}"
-    stage = _compiled.stage_for(luajit21.__file__, memory)
-    if stage is None:
+    core_runtime = _compiled.runtime_for(luajit21.__file__, memory)
+    if core_runtime is None:
         return None, f"this build of lupa {lupa.__version__} does not export Lua's C functions; install its wheel"
     provided["enter"], provided["compiled"] = enter, load(path, b"luaopen_hypercache_library")()
-    return stage, ""
+    return core_runtime, ""
 
 
 def _chunk(lua: Any, part: str) -> Any:

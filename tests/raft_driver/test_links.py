@@ -33,7 +33,7 @@ class Link:
     """A link to a member."""
 
     extended = True
-    line = None
+    conn = None
 
     def __init__(self, node_id: int) -> None:
         self.node_id = node_id

@@ -66,7 +66,7 @@ class Wire:
         self.answered = 0
         # There is no replication here, so nothing needs buffering.
         self.kept = self
-        self.line = None
+        self.conn = None
         self.last_received = float("inf")
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:

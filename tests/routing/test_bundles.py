@@ -39,12 +39,12 @@ class Caller:
         self.session = Session(self.near.fileno(), door.node.keyspace, door.node.server, NOW_MS)
         self.engine = engine_for(self.session, door.node.server.table, RequestParser(), self.go_on)
         self.engine.returns_chunks = True
-        self.line = ClientConnection(self.engine, self)
+        self.conn = ClientConnection(self.engine, self)
         # Number of times the compiled core handed replies back to Python.
         self.handed_back = 0
         self.rest = b""
         door.epoll.register(self.near.fileno(), select.EPOLLIN)
-        door.event_loop.open(self.near.fileno(), self.line)
+        door.event_loop.open(self.near.fileno(), self.conn)
 
     def send(self, data: bytes) -> None:
         self.far.sendall(data)
@@ -64,7 +64,7 @@ class Caller:
         if self.engine.stalled and not self.engine.waiting:
             self.go_on()
         elif not self.engine.stalled:
-            self.event_loop.event_loop.open(self.near.fileno(), self.line)
+            self.event_loop.event_loop.open(self.near.fileno(), self.conn)
 
     def go_on(self) -> None:
         self.served(self.engine.feed(b"", NOW_MS))

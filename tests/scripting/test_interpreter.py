@@ -153,7 +153,7 @@ def test_the_compiled_cjson_gives_the_same_results(monkeypatch: pytest.MonkeyPat
     script = random_calls.script(calls)
     expected = compiled.run("EVAL", script, 0)
     assert expected.startswith(b"*124\r\n")
-    monkeypatch.setattr("hypercache.core._compiled.stage_for", lambda *_: None)
+    monkeypatch.setattr("hypercache.core._compiled.runtime_for", lambda *_: None)
     assert interpreted.run("EVAL", script, 0) == expected
 
 
@@ -176,7 +176,7 @@ def test_a_lupa_that_the_core_cannot_use_is_reported_once(monkeypatch: pytest.Mo
     client.server.scripting.warn = warnings.append
     assert client.run("EVAL", "return 1", 0) == integer(1)
     assert warnings == []
-    monkeypatch.setattr("hypercache.core._compiled.stage_for", lambda *_: None)
+    monkeypatch.setattr("hypercache.core._compiled.runtime_for", lambda *_: None)
     for _ in range(2):
         assert client.run("SCRIPT", "FLUSH") == OK
         assert client.run("EVAL", "return 1", 0) == integer(1)

@@ -256,7 +256,7 @@ cdef class EventLoop:
     cdef int timer
     cdef int64_t timer_ns
     # The forward queue to flush at the end of the round, or None.
-    cdef ForwardQueue post
+    cdef ForwardQueue forward_queue
     # True if a callback waits for the end of this iteration; the loop then does not wait for requests.
     cdef bint has_pending_call
 
@@ -281,18 +281,18 @@ cdef class EventLoop:
         if self.timer > 0:
             close(self.timer)
 
-    def open(self, int fd, ClientConnection line):
+    def open(self, int fd, ClientConnection conn):
         """Start serving a client connection, unless Python must handle its TLS."""
-        if fd < 0 or (line.tls is not None and not line.tls.is_open):
+        if fd < 0 or (conn.tls is not None and not conn.tls.is_open):
             return
         while len(self.clients) <= fd:
             self.clients.append(None)
-        self.clients[fd] = line
-        line.loop, line.fd = self, fd
+        self.clients[fd] = conn
+        conn.loop, conn.fd = self, fd
 
-    def open_peer(self, int fd, PeerConnection line):
+    def open_peer(self, int fd, PeerConnection conn):
         """Start reading a peer connection, unless Python must handle its TLS."""
-        if fd < 0 or (line.tls is not None and not line.tls.is_open):
+        if fd < 0 or (conn.tls is not None and not conn.tls.is_open):
             return
         if self.peer_buffer == NULL:
             self.peer_buffer = <char*>malloc(PEER_READ_BYTES + TLS_RECORD_BYTES)
@@ -300,8 +300,8 @@ cdef class EventLoop:
                 raise MemoryError
         while len(self.peers) <= fd:
             self.peers.append(None)
-        self.peers[fd] = line
-        line.fd = fd
+        self.peers[fd] = conn
+        conn.fd = fd
 
     def close(self, int fd):
         """Stop serving a connection; its events go to Python."""
@@ -453,8 +453,8 @@ cdef class EventLoop:
 
     cdef inline int flush_forwards(self) except -1:
         cdef ForwardQueue queue
-        if self.post is not None:
-            queue, self.post = self.post, None
+        if self.forward_queue is not None:
+            queue, self.forward_queue = self.forward_queue, None
             queue.loop_will_flush, queue.ends_round = False, True
             try:
                 queue.flush()
@@ -601,7 +601,7 @@ cdef class EventLoop:
             self.busy_reads += 1
             conn.busy = self.busy_reads
         self.run(fd, conn, NULL, 0)
-        if self.post is not None and self.post.size >= LARGE_DATA_BYTES:
+        if self.forward_queue is not None and self.forward_queue.size >= LARGE_DATA_BYTES:
             # Sent now, it is still in the processor's cache, and its batch is not copied in order to grow.
             self.flush_forwards()
         return True
@@ -685,8 +685,8 @@ cdef class EventLoop:
             pending = engine.pending
             if pending is not None:
                 if self.serving:
-                    self.post = engine.router.forward_queue
-                    self.post.loop_will_flush = True
+                    self.forward_queue = engine.router.forward_queue
+                    self.forward_queue.loop_will_flush = True
             if engine.large_strings is not None and self.clients[fd] is conn:
                 conn.send_large_replies(&out)
             if engine.large_strings is not None:

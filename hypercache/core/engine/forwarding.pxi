@@ -43,12 +43,12 @@ cdef class ForwardQueue:
         reads: a proxy's reads in flight (`hypercache.proxy.batches.Batches`); None on a node.
 
     Attributes:
-        lines: the connection last used for each node.
+        connections: the connection last used for each node.
     """
 
     cdef object fallback, forwarding, reads
     cdef double timeout
-    cdef public dict lines
+    cdef public dict connections
     cdef dict failing_nodes
     # Cache of the in-flight reads that GETs may join, with the store, consistency level and RESP version it is for.
     cdef object lane, lane_store, lane_level
@@ -68,7 +68,7 @@ cdef class ForwardQueue:
 
     def __cinit__(self, other, forwarding, double timeout, reads=None):
         self.fallback, self.forwarding, self.failing_nodes, self.timeout, self.reads = other, forwarding, forwarding.failing_nodes, timeout, reads
-        self.lines = {}
+        self.connections = {}
         self.bundles = {}
         self.barrier_batches = []
 
@@ -93,30 +93,30 @@ cdef class ForwardQueue:
 
         The batch is sent now, or with the changes that Python replicates to that node at the end of this iteration.
         """
-        cdef Sender line = self.lines.get(batch.node)
+        cdef Sender conn = self.connections.get(batch.node)
         cdef size_t size = batch.out.size, waiting, waiting_bytes
         cdef uint8_t[3] head
         cdef uint32_t number
         cdef bytes store
-        if line is None or not line.peer.member or batch.node in self.failing_nodes:
+        if conn is None or not conn.peer.member or batch.node in self.failing_nodes:
             return False
         waiting, waiting_bytes = self.forwarding.waiting + batch.count, self.forwarding.waiting_bytes + size
         if size > SMALL_BATCH_BYTES or size >= batch.count * KEPT_BYTES or waiting > IN_FLIGHT_MAX_COUNT or waiting_bytes > IN_FLIGHT_MAX_BYTES:
             return False
-        number, store = line.next_number(), batch.store.encode()
+        number, store = conn.next_number(), batch.store.encode()
         if not number:
             return False
         head[0], head[1], head[2] = <uint8_t>PyBytes_GET_SIZE(store), <uint8_t>batch.resp, 0
-        line.begin(COMMAND, IS_NUMBERED, number)
-        add(&line.out, <char*>head, 3)
-        add(&line.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
-        if not line.end_with(batch.out.ptr, size):
+        conn.begin(COMMAND, IS_NUMBERED, number)
+        add(&conn.out, <char*>head, 3)
+        add(&conn.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
+        if not conn.end_with(batch.out.ptr, size):
             return False
-        batch.deadline = <double>line.seconds() + self.timeout
-        line.expect(number, COMMAND, COMMAND_REPLY, batch, self.timeout)
+        batch.deadline = <double>conn.seconds() + self.timeout
+        conn.expect(number, COMMAND, COMMAND_REPLY, batch, self.timeout)
         self.forwarding.waiting, self.forwarding.waiting_bytes = waiting, waiting_bytes
         self.forwarding.sent += batch.count
-        line.send(self.ends_round or not batch.writes)
+        conn.send(self.ends_round or not batch.writes)
         return True
 
     cdef int hand_in(self) except -1:
@@ -165,7 +165,7 @@ cdef class NodeBatch:
         deadline: the reactor time after which nothing is retried.
     """
 
-    cdef ForwardQueue post
+    cdef ForwardQueue forward_queue
     cdef readonly object node, store
     cdef readonly int resp, count
     cdef readonly bint writes
@@ -175,7 +175,7 @@ cdef class NodeBatch:
     cdef OutputBuffer out
 
     def __cinit__(self, ForwardQueue queue, node, store, bint resp3, bint writes):
-        self.post = queue
+        self.forward_queue = queue
         self.node = node
         self.store = store
         self.resp = 3 if resp3 else 2
@@ -203,7 +203,7 @@ cdef class NodeBatch:
 
     def __call__(self, number, response):
         """Handle the response: raw replies, a message with replies, or a failure."""
-        forwarding = self.post.forwarding
+        forwarding = self.forward_queue.forwarding
         if self.out.size > SMALL_BATCH_BYTES:
             forwarding.count(-self.count, -self.size)
         else:
@@ -211,9 +211,9 @@ cdef class NodeBatch:
             forwarding.waiting_bytes -= self.out.size
         replies = response if type(response) is bytes else getattr(response, "replies", None)
         if replies is None:
-            self.post.fallback.handle_failure(self, response)
+            self.forward_queue.fallback.handle_failure(self, response)
             return
-        if self.written or self.node in self.post.failing_nodes:
+        if self.written or self.node in self.forward_queue.failing_nodes:
             forwarding.delivered(self.node, self.session, self.written)
         forwarding.answered += self.count
         self.distribute(replies)
@@ -230,7 +230,7 @@ cdef class NodeBatch:
         cdef int found
         cdef bint valid = True, plain
         cdef list left = []
-        self.post.busy += 1
+        self.forward_queue.busy += 1
         try:
             for forwarded_batch in self.forwarded_batches:
                 begin = end
@@ -252,11 +252,11 @@ cdef class NodeBatch:
                 if joined:
                     complete_joined(joined, replies, begin, end, valid, left)
         finally:
-            self.post.busy -= 1
+            self.forward_queue.busy -= 1
             self.forwarded_batches = None
-        self.post.flush()
+        self.forward_queue.flush()
         if left or not valid or end != size:
-            self.post.fallback.handle_remaining(self, left, valid=valid and end == size)
+            self.forward_queue.fallback.handle_remaining(self, left, valid=valid and end == size)
         return 0
 
     def untaken(self):
@@ -314,7 +314,7 @@ cdef class ForwardedBatch:
         """Complete the batch with concatenated replies that Python has processed."""
         self.pending.may_have_errors = True
         self.settle(replies, 0, PyBytes_GET_SIZE(replies))
-        self.bundle.post.flush()
+        self.bundle.forward_queue.flush()
 
     cdef int settle(self, bytes replies, size_t begin, size_t end) except -1:
         self.replies, self.begin, self.end = replies, begin, end
@@ -332,7 +332,7 @@ cdef class ForwardedBatch:
             self.lane.pop(key, None)
         joined, self.joined, self.keys = self.joined, None, None
         if joined:
-            self.bundle.post.reads.waiting -= len(joined)
+            self.bundle.forward_queue.reads.waiting -= len(joined)
         return joined
 
 
@@ -627,7 +627,7 @@ cdef inline bint is_batchable(Engine engine, Request* request) except -1:
     return <bint>engine.primaries[request.slot] and (request.op != GET or engine.relays_gets or not engine.relays)
 
 
-cdef inline int forwarded_batch_for(ForwardQueue post, PendingBatch pending, node) except -1:
+cdef inline int forwarded_batch_for(ForwardQueue forward_queue, PendingBatch pending, node) except -1:
     """Return the index of a pending batch's commands for a node."""
     cdef Engine engine = pending.engine
     cdef ForwardedBatch forwarded_batch
@@ -637,7 +637,7 @@ cdef inline int forwarded_batch_for(ForwardQueue post, PendingBatch pending, nod
             return index
     forwarded_batch = ForwardedBatch()
     forwarded_batch.pending = pending
-    forwarded_batch.bundle = post.bundle_for(node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None)
+    forwarded_batch.bundle = forward_queue.bundle_for(node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None)
     forwarded_batch.first = forwarded_batch.last = forwarded_batch.bundle.out.size
     forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
     pending.forwarded_batches.append(forwarded_batch)

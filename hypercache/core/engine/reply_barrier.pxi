@@ -18,7 +18,7 @@ cdef class BarrierBatch:
     """The local commands of a pending batch, on a store with a reply barrier or a Raft log."""
 
     cdef PendingBatch pending
-    cdef ForwardQueue post
+    cdef ForwardQueue forward_queue
     cdef object guard, log
     # The slots that this node served when the commands ran.
     cdef object owned
@@ -31,13 +31,13 @@ cdef class BarrierBatch:
 
     def __cinit__(self, PendingBatch pending, ForwardQueue queue):
         cdef Engine engine = pending.engine
-        self.pending, self.post = pending, queue
+        self.pending, self.forward_queue = pending, queue
         self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
         self.resp = 3 if engine.resp3 else 2
         self.entries, self.requests, self.slots = [], [], []
         pending.missing += 1
         queue.barrier_batches.append(self)
-        engine.core.post = queue
+        engine.core.forward_queue = queue
 
     cdef int add(self, Request* request, list arguments) except -1:
         self.entries.append(self.pending.engine.core.entries[request.op])
@@ -76,7 +76,7 @@ cdef class BarrierBatch:
         if fault is None:
             self.end()
         elif type(fault) is str and fault.startswith(_STALE_READS) and not (engine.clustered or engine.session.forwarded):
-            self.post.fallback.retry_reads(engine.session, self.entries, self.requests, engine.python_engine.call_here, self.applied)
+            self.forward_queue.fallback.retry_reads(engine.session, self.entries, self.requests, engine.python_engine.call_here, self.applied)
         else:
             self.applied(fault)
 
@@ -115,7 +115,7 @@ cdef class BarrierBatch:
         pending.missing -= 1
         if not pending.missing:
             pending.end()
-        return self.post.flush()
+        return self.forward_queue.flush()
 
 
 @cython.final

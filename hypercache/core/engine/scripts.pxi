@@ -110,7 +110,7 @@ cdef struct LuaState:
     int body
     # The reply of the last command, and the reply of the script.
     OutputBuffer command_reply, reply
-    PyObject* stage
+    PyObject* runtime
 
 cdef struct ScriptCall:
     int place  # the script's registry reference
@@ -124,7 +124,7 @@ cdef LuaState* new_state = NULL
 cdef LuaState* running_state = NULL
 
 
-def stage_for(str lua_module, long memory_max):
+def runtime_for(str lua_module, long memory_max):
     """Return the runtime for a sandbox that is about to be created, or None if this Lua does not export its C API.
 
     Args:
@@ -151,7 +151,7 @@ cdef class CachedScript:
     """A script or function that the core can run.
 
     Args:
-        stage: its runtime.
+        runtime: the runtime that compiled it.
         place: its registry reference, as returned by the sandbox's `keep`.
         named: whether it gets its keys through the global KEYS.
         is_plain: whether it declares no flags.
@@ -162,13 +162,13 @@ cdef class CachedScript:
         used: whether it was called since this flag was last cleared.
     """
 
-    cdef LuaRuntime stage
+    cdef LuaRuntime runtime
     cdef readonly int place
     cdef bint named, is_plain, reads_only
     cdef public bint used
 
     def __cinit__(self, LuaRuntime runtime, int index, bint named, bint is_plain, bint reads_only):
-        self.stage, self.place = runtime, index
+        self.runtime, self.place = runtime, index
         self.named, self.is_plain, self.reads_only = named, is_plain, reads_only
 
 
@@ -197,7 +197,7 @@ cdef class LuaRuntime:
 
     def __cinit__(self, long memory_max):
         self.kilobytes_max = <int>min(memory_max >> 10, 0x7FFFFFFF)
-        self.state.stage = <PyObject*>self
+        self.state.runtime = <PyObject*>self
 
     def __dealloc__(self):
         free(self.state.command_reply.ptr)
@@ -384,7 +384,7 @@ cdef class ScriptBatch:
     cdef OutputBuffer replies
     cdef size_t capacity
     # The runtime of the next script, or of the last one.
-    cdef LuaRuntime stage
+    cdef LuaRuntime runtime
     # Whether blocked clients must be served now.
     cdef bint must_serve_blocked
 
@@ -404,7 +404,7 @@ cdef class ScriptBatch:
         cdef int64_t keys = 0
         cdef bint bound = caller.owns != NULL or caller.clustered
         cdef CachedScript known
-        cdef LuaRuntime stage
+        cdef LuaRuntime runtime
         cdef uint32_t slot
         cdef size_t size = 0
         if self.done == self.count or self.replies.size > self.capacity or not core.runs_scripts[op] or not caller.runs_here(request):
@@ -433,14 +433,14 @@ cdef class ScriptBatch:
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
                     return False
         known.used = True
-        self.stage = stage = known.stage
-        stage.script, stage.script_batch, stage.bound, stage.slot = script, self, bound, request.slot
-        stage.reads_only, stage.wrote, stage.ops_run_count = known.reads_only or not core.writes[op], False, 0
-        stage.called_python = False
-        stage.records, stage.accessed = caller.records, <int>request.slot if keys else NO_SLOT
-        stage.script_call.place, stage.script_call.named, stage.script_call.resp3 = known.place, known.named, caller.resp3
-        stage.script_call.keys_count, stage.script_call.args_count, stage.script_call.arguments = <int>keys, request.count - 3 - <int>keys, &a[3]
-        engine = stage.engine
+        self.runtime = runtime = known.runtime
+        runtime.script, runtime.script_batch, runtime.bound, runtime.slot = script, self, bound, request.slot
+        runtime.reads_only, runtime.wrote, runtime.ops_run_count = known.reads_only or not core.writes[op], False, 0
+        runtime.called_python = False
+        runtime.records, runtime.accessed = caller.records, <int>request.slot if keys else NO_SLOT
+        runtime.script_call.place, runtime.script_call.named, runtime.script_call.resp3 = known.place, known.named, caller.resp3
+        runtime.script_call.keys_count, runtime.script_call.args_count, runtime.script_call.arguments = <int>keys, request.count - 3 - <int>keys, &a[3]
+        engine = runtime.engine
         engine.last_ms = caller.last_ms
         if engine.store is not caller.store or engine.table is not caller.table:
             engine.session.store = engine.store = caller.store
@@ -454,30 +454,30 @@ cdef class ScriptBatch:
             The last script's reply if it was suspended, because other code then waits for it. Otherwise None.
         """
         cdef SharedState core = self.core
-        cdef LuaRuntime stage
+        cdef LuaRuntime runtime
         cdef int64_t took, now
         cdef int pos, op
         while True:
-            stage, op = self.stage, self.requests[self.done].op
-            was_left = stage.run_selected()
-            if stage.records and stage.accessed == SEVERAL_SLOTS:
+            runtime, op = self.runtime, self.requests[self.done].op
+            was_left = runtime.run_selected()
+            if runtime.records and runtime.accessed == SEVERAL_SLOTS:
                 core.server.auto_sharding.record(self.caller.session, self.caller.store, core.entries[op].name)
             now = monotonic_ns()
             took = max(<int64_t>0, now - core.since_ns)
             core.since_ns = now
-            for pos in range(stage.ops_run_count):
-                core.record_time(stage.ops_run[pos], 0 if was_left else took // stage.ops_run_count)
+            for pos in range(runtime.ops_run_count):
+                core.record_time(runtime.ops_run[pos], 0 if was_left else took // runtime.ops_run_count)
             if was_left:
-                return PyBytes_FromStringAndSize(stage.state.reply.ptr, stage.state.reply.size)
+                return PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size)
             core.record_time(op, took)
             if took >= core.slow_ns:
                 core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
-            self.caller.note_if_large(&self.requests[self.done], stage.state.reply.size)
-            if stage.state.reply.ptr[0] == c"-":
-                core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(stage.state.reply.ptr, stage.state.reply.size))
-            add(&self.replies, stage.state.reply.ptr, stage.state.reply.size)
+            self.caller.note_if_large(&self.requests[self.done], runtime.state.reply.size)
+            if runtime.state.reply.ptr[0] == c"-":
+                core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size))
+            add(&self.replies, runtime.state.reply.ptr, runtime.state.reply.size)
             self.done += 1
-            if stage.called_python:
+            if runtime.called_python:
                 # Only Python commands write keys that clients are blocked on.
                 waiting = core.server.waiting
                 if waiting is not None and waiting.pending:
@@ -637,14 +637,14 @@ ctypedef bint (*CommandRunner)(LuaState* scene, lua_State* state, int count) noe
 
 
 cdef bint run_command_callback(LuaState* lua_state, lua_State* state, int count) noexcept:
-    return (<LuaRuntime>lua_state.stage).run_lua_command(state, count)
+    return (<LuaRuntime>lua_state.runtime).run_lua_command(state, count)
 
 
 cdef int script_body(lua_State* state) noexcept:
     """Run the selected script and write its reply."""
     cdef LuaState* lua_state = running_state
     cdef OutputBuffer* reply = &lua_state.reply
-    cdef ScriptCall call = (<LuaRuntime>lua_state.stage).script_call
+    cdef ScriptCall call = (<LuaRuntime>lua_state.runtime).script_call
     cdef Argument* a = call.arguments
     cdef const char* text
     cdef size_t size
@@ -689,7 +689,7 @@ cdef int script_body(lua_State* state) noexcept:
 
 cdef bint uses_resp2(LuaState* state) noexcept:
     """Return whether the script still uses RESP2 for its commands. That affects how its result is converted."""
-    return (<LuaRuntime>state.stage).run is None or (<LuaRuntime>state.stage).engine.session.resp == 2
+    return (<LuaRuntime>state.runtime).run is None or (<LuaRuntime>state.runtime).engine.session.resp == 2
 
 
 cdef bint write_reply(lua_State* state, int pos, OutputBuffer* out, int* shapes, bint resp3, int depth) noexcept:

@@ -99,7 +99,7 @@ cdef class SharedState:
     cdef ScriptBatch script_batch
     cdef object explain
     # The queue in which batches wait for the end of the round (`reply_barrier.pxi`); None until first used.
-    cdef ForwardQueue post
+    cdef ForwardQueue forward_queue
     # Latency histogram (`hypercache.resp.stats.histogram`) and total time by opcode; the opcodes run since the clock was last read.
     cdef int64_t[COMMANDS_MAX_COUNT][DURATIONS_COUNT] durations
     # Whether the running commands were forwarded by another member, and the histogram of all such commands.
@@ -233,9 +233,9 @@ cdef class SharedState:
         return 0
 
     @property
-    def stage(self):
+    def runtime(self):
         """The runtime of the last script that the core started, or None."""
-        return None if self.script_batch is None else self.script_batch.stage
+        return None if self.script_batch is None else self.script_batch.runtime
 
     def play(self, finders):
         """Enable the script fast path, given lookup functions by digest, by source and by function name."""
@@ -245,8 +245,8 @@ cdef class SharedState:
 
     cpdef hand_in(self):
         """Submit pending batches before a script starts: barriers replicate all changes, even those of a suspended script."""
-        if self.post is not None and self.post.barrier_batches:
-            self.post.hand_in()
+        if self.forward_queue is not None and self.forward_queue.barrier_batches:
+            self.forward_queue.hand_in()
 
     def allowed_by(self, grants):
         """Return a permission by opcode: 1 if allowed, `IF_PREFIXED` if the keys decide, 0 if Python must check."""

@@ -32,7 +32,7 @@ cdef class ReplicaSender:
     cdef list keys
 
     def __cinit__(self, peer, dict plans not None):
-        self.conn, self.window, self.on_response = peer.link.line, peer.feed.window, peer.on_response
+        self.conn, self.window, self.on_response = peer.link.conn, peer.feed.window, peer.on_response
         self.stays_open, self.add_unit, self.confirm_unit = self.window.stays_open, self.window.add_unit, self.window.confirm_unit
         self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, peer.feed.backs_off
 

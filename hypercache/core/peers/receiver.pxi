@@ -46,7 +46,7 @@ cdef class PeerConnection(Sender):
     cdef Table table
     cdef bytes store
     # The executor of the last commands and the target of the last records; None if Python must look them up.
-    cdef CommandExecutor desk
+    cdef CommandExecutor executor
     cdef ApplyTarget target
     # The event loop that read the current input; None if Python read it.
     cdef EventLoop loop
@@ -366,7 +366,7 @@ cdef inline bint is_named(bytes name, const uint8_t* ptr, size_t size) noexcept:
 cdef class CommandExecutor:
     """Cached executor for a link's commands, reused while messages have the same store and RESP version."""
 
-    cdef object desk, room, departures
+    cdef object runner, reply_budget, departures
     cdef Engine engine
     cdef bytes store
     cdef uint8_t resp
@@ -377,32 +377,32 @@ cdef class CommandExecutor:
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
             return False
-        return not (self.room.is_in_use or self.departures.waiting_bytes) and conn.outgoing.writable
+        return not (self.reply_budget.is_in_use or self.departures.waiting_bytes) and conn.outgoing.writable
 
 
-cdef CommandExecutor desk_for(PeerConnection conn, const uint8_t* head):
+cdef CommandExecutor executor_for(PeerConnection conn, const uint8_t* head):
     """Return the executor for a message's commands, or None to fall back to Python."""
-    cdef CommandExecutor desk = conn.desk
-    conn.desk = None
-    if desk is not None:
-        if desk.serves(conn, head):
-            return desk
-        desk.desk.served(0)
+    cdef CommandExecutor executor = conn.executor
+    conn.executor = None
+    if executor is not None:
+        if executor.serves(conn, head):
+            return executor
+        executor.runner.served(0)
     handler, store = conn.handler_for(COMMAND), PyBytes_FromStringAndSize(<const char*>head + 3, head[0])
     found = handler.runner_for(conn.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
     if found is None:
         return None
-    desk = CommandExecutor()
-    desk.desk, desk.engine, desk.store, desk.resp = found, found.engine, store, head[1]
-    desk.room, desk.departures = handler.reply_budget, conn.peer.departures
-    desk.engine.refresh_cached_state()
-    return desk
+    executor = CommandExecutor()
+    executor.runner, executor.engine, executor.store, executor.resp = found, found.engine, store, head[1]
+    executor.reply_budget, executor.departures = handler.reply_budget, conn.peer.departures
+    executor.engine.refresh_cached_state()
+    return executor
 
 
 cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     """Run forwarded commands and respond with their replies (`hypercache.routing.command_handler`)."""
     cdef const uint8_t* ptr = frame.body
-    cdef CommandExecutor desk
+    cdef CommandExecutor executor
     cdef Engine engine
     cdef OutputBuffer out
     cdef size_t head, slice_size
@@ -411,10 +411,10 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2]:
         return False
     head = 3 + ptr[0]
-    desk = desk_for(conn, ptr) if head <= frame.size else None
-    if desk is None:
+    executor = executor_for(conn, ptr) if head <= frame.size else None
+    if executor is None:
         return False
-    engine = desk.engine
+    engine = executor.engine
     channels = engine.core.fan_out.channels
     sent_count = channels.sent_count
     out = engine.core.acquire_buffer()
@@ -436,17 +436,17 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             # Replies count against the budget until they are written.
             is_queued = out.size > LARGE_REPLIES_BYTES and (conn.complete_size or not conn.is_clear())
             if is_queued or engine.closing or engine.buffered_size or engine.arriving is not None:
-                desk.desk.served(out.size)
+                executor.runner.served(out.size)
             else:
-                conn.desk = desk
+                conn.executor = executor
             conn.note_change(engine.table)
         else:
             # The response may be ready at once and must follow the earlier ones.
             conn.fast_path_only = False
             conn.send(False)
             chunks = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-            conn.link.answer(desk.desk.answer(b"".join(chunks), sent_count), COMMAND, frame.exchange)
-            desk.desk.handler.changed()
+            conn.link.answer(executor.runner.answer(b"".join(chunks), sent_count), COMMAND, frame.exchange)
+            executor.runner.handler.changed()
     except Exception:
         # A command's bug must not break the link: the peer gets an internal error.
         conn.send(False)

@@ -36,7 +36,7 @@ class FastPath:
     Attributes:
         peer: the link.
         responder: sends the link's responses.
-        line: the compiled connection, which decodes frames and encodes some.
+        conn: the compiled connection, which decodes frames and encodes some.
         tls: the compiled side of the link's TLS connection; None without TLS.
     """
 
@@ -44,7 +44,7 @@ class FastPath:
     TAKEN: Final = DONE
     RUN: Final = RequestBatch
 
-    __slots__ = ("_decoder", "_event_loop", "_factory", "line", "peer", "responder", "tls")
+    __slots__ = ("_decoder", "_event_loop", "_factory", "conn", "peer", "responder", "tls")
 
     sink_failed = staticmethod(report_sink)
 
@@ -56,7 +56,7 @@ class FastPath:
         self._decoder = link.decoder
         self.responder = responder
         socket, self.tls = direct_socket(link.transport)
-        self.line: Any = PeerConnection(self)
+        self.conn: Any = PeerConnection(self)
         # The compiled event loop, which can also read the socket. None if there is none or the transport is wrapped.
         self._event_loop: Any = event_loop_of(socket) if link.factory.wall is time.time else None
 
@@ -64,8 +64,8 @@ class FastPath:
         """Handle received bytes, and let the compiled event loop do the next reads if possible."""
         if self._event_loop is not None and self.peer.reading:
             # Register first: handling the data may pause reading, which undoes the registration.
-            self._event_loop.open_peer(self.peer.transport.fileno(), self.line)
-        self.line.feed(data, int(self._factory.wall() * 1000))
+            self._event_loop.open_peer(self.peer.transport.fileno(), self.conn)
+        self.conn.feed(data, int(self._factory.wall() * 1000))
 
     def failed(self, error: BaseException) -> None:
         """Log an unexpected exception and abort this link, so that other links are unaffected."""

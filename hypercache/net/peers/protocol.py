@@ -243,7 +243,7 @@ class PeerLink(SendingLink):
     def _enable_fast_path(self) -> None:
         self._fast_path = fast_path_for(self, self._dispatcher.responder)
         if self._fast_path is not None and self.extended:
-            self.line = self._fast_path.line
+            self.conn = self._fast_path.conn
 
     # Life cycle
 
@@ -349,7 +349,7 @@ class PeerLink(SendingLink):
         """Handle all frames that this read completes, on the compiled fast path if possible."""
         unsealer = self.unsealer
         if unsealer is not None:
-            data = unsealer.open(data if self._fast_path is None else self._fast_path.line.take_unverified() + data)
+            data = unsealer.open(data if self._fast_path is None else self._fast_path.conn.take_unverified() + data)
         if self._fast_path is None:
             self.receive(data)
         elif not self.ended:
@@ -436,7 +436,7 @@ class PeerLink(SendingLink):
         """Dispatch the frames that the layers passed up."""
         if self.outgoing.batching:
             self._dispatcher.dispatch_frames(frames)
-        elif self._fast_path is None or not self._fast_path.line.handle_frames(frames):
+        elif self._fast_path is None or not self._fast_path.conn.handle_frames(frames):
             self.receive_frames(frames)
 
     def layers_failed(self, error: WireError, message_type: int = KeepAlive.TYPE) -> None:

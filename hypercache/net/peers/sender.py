@@ -50,7 +50,7 @@ class SendingLink(Protocol):
         streams: the multiplexer for bulk transfers.
         departures: fragments and sends messages that exceed one frame.
         kept: large forwarded commands that both ends retain.
-        line: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core and for a base peer.
+        conn: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core and for a base peer.
     """
 
     transport: Any
@@ -77,7 +77,7 @@ class SendingLink(Protocol):
         )
         self.departures = Fragmenter(self)
         self.kept = RetainedCommands(self)
-        self.line: Any = None
+        self.conn: Any = None
         # Producers to pause while the peer is not reading.
         self._producers: list[Any] = []
         self._sending = True

@@ -61,8 +61,8 @@ class BatchedAcks:
 
     def end(self, link: PeerLink) -> None:
         """Send the link's pending ack now."""
-        if link.line is not None:
-            link.line.send_acks()
+        if link.conn is not None:
+            link.conn.send_acks()
         pending = self._open.pop(link, None)
         if pending is not None and not link.ended:
             link.send(RecordsTaken(struct.pack(f">{len(pending.numbers)}I", *pending.numbers)))

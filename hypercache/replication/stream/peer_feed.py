@@ -140,7 +140,7 @@ class PeerFeed:
     def is_steady(self) -> bool:
         """Whether the compiled core can send changes to this member."""
         link, feed = self.link, self.feed
-        is_direct = link is not None and link.line is not None and not link.factory.settings.batch.delay
+        is_direct = link is not None and link.conn is not None and not link.factory.settings.batch.delay
         return is_direct and isinstance(feed, UnitFeed) and feed.is_steady
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:

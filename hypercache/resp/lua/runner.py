@@ -107,10 +107,10 @@ class Scripting:
         if runtime.slow_reason and not self._warned:
             self._warned = True
             self.warn(f"scripts run many times slower than they could: {runtime.slow_reason}")
-        if runtime.stage is not None and server.core is not None:
+        if runtime.core_runtime is not None and server.core is not None:
             from hypercache.resp.execution.engine_factory import engine_for
 
-            runtime.stage.serve(engine_for(self._script_session(), server.table, RequestParser()))
+            runtime.core_runtime.serve(engine_for(self._script_session(), server.table, RequestParser()))
             server.core.play((*self.scripts.finders, self._find_function))
         return runtime
 
@@ -175,14 +175,14 @@ class Scripting:
     def running(self) -> ScriptRun | None:
         """The running script, or None."""
         core = self._server.core
-        stage = None if self._run is not None or core is None else core.stage
-        if stage is not None:
-            begun = stage.begun()
+        core_runtime = None if self._run is not None or core is None else core.runtime
+        if core_runtime is not None:
+            begun = core_runtime.begun()
             if begun is not None:
                 script, session, request, reads_only, wrote = begun
                 self._run = self._new_run(session, script, request, self._owned(session), reads_only=reads_only, is_full=False)
                 self._run.wrote = wrote
-                stage.follow(self._run)
+                core_runtime.follow(self._run)
         return self._run
 
     def ended(self) -> bool:

@@ -130,7 +130,7 @@ def _links(ports: Ports, peers: PeerFactory) -> Iterator[str]:
     for link in peers.links:
         if not (link.member and link.usable):
             continue
-        if link.line is None:
+        if link.conn is None:
             yield f"the peer at {link.address} speaks only wire protocol version 0x01"
         elif event_loop_of(direct_socket(link.transport)[0]) is None:
             how = "is relayed" if link.relay else "has a transport that the core cannot use"
@@ -141,7 +141,7 @@ def _replication(keyspace: Keyspace, replicator: RingReplicator) -> Iterator[str
     for node_id, peer in replicator.peers.items():
         if peer.link is None or peer.is_steady:
             continue
-        if peer.link.line is None:
+        if peer.link.conn is None:
             yield f"node {node_id} speaks only wire protocol version 0x01"
         elif peer.link.factory.settings.batch.delay:
             yield "cluster.batch_delay is set"
