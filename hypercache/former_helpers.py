@@ -15,6 +15,7 @@ from hypercache.persistence.directory_probe import _stored
 from hypercache.persistence.disk import _FULL
 from hypercache.persistence.stores.records import StoreReader
 from hypercache.resp import built_in_commands
+from hypercache.resp.metadata import traits
 from hypercache.resp.metadata.tips import tips_of
 from hypercache.roles.process.fd_limits import clients_that_fit
 from hypercache.wire.tracing import span_id, trace_id
@@ -43,6 +44,11 @@ TOLD: Final = frozenset(name for name, spec in _SPECS if spec.advertised)
 _COMMANDS: Final = [each for entry in built_in_commands().commands.values() for each in (entry, *entry.subcommands.values())]
 SYNTAX: Final = {entry.name: entry.syntax for entry in _COMMANDS if entry.syntax}
 TIPS: Final = {entry.name: tuple(tips_of(entry)) for entry in _COMMANDS if entry.tips}
+EVERYWHERE: Final = {entry.name for entry in _COMMANDS if entry.everywhere}
+ALLOWED: Final = frozenset(entry.name for entry in _COMMANDS if traits.ALLOW_SUBSCRIBED in entry.traits)
+AT_PRIMARY: Final = frozenset(entry.name for entry in _COMMANDS if traits.JOINS_BATCH in entry.traits)
+MAY_REPLICATE: Final = frozenset(entry.name for entry in _COMMANDS if traits.COUNTS_AS_WRITE in entry.traits)
+NEVER_QUEUED: Final = frozenset(entry.name for entry in _COMMANDS if traits.RUNS_IN_MULTI in entry.traits)
 TOO_NEW: Final = "ERR '{name}' runs when all nodes of the cluster have this version"
 
 

@@ -10,8 +10,9 @@ from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
-from hypercache.resp.execution.batch import batch, parse_batch
+from hypercache.resp.execution.batch import parse_batch
 from hypercache.resp.execution.failover import NO_PRIMARY
+from hypercache.resp.metadata.traits import IS_BATCH, SELECTS_STORE
 from hypercache.resp.placement import cross_slot_error, key_positions, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
@@ -99,7 +100,7 @@ class ProxyRouter(Router):
             pairs = enumerate(zip(entries, requests, strict=True))
             self._any_node.send(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
             return pending.settle()
-        flushed = "all" if entries[0].name == batch.name and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
+        flushed = "all" if IS_BATCH in entries[0].traits and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
         emptied = None if flushed == "all" else store.name
 
         def on_reply(replies: list[bytes] | bytes) -> None:
@@ -254,7 +255,7 @@ def _writes_unlisted_keys(session: Session, request: list[bytes]) -> bool:
         entries = map(session.server.table.resolve, parse_batch(request)[1])
     except CommandError:
         return False
-    return any(entry is not None and (entry.flushes or entry.name == "select") for entry in entries)
+    return any(entry is not None and (entry.flushes or SELECTS_STORE in entry.traits) for entry in entries)
 
 
 def _fail_hedge(session: Session, tasks: list[CommandTask]) -> None:

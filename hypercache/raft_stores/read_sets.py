@@ -21,6 +21,7 @@ from hypercache.raft_stores.applier import logged_commands
 from hypercache.raft_stores.batches import Unit, batch_entry, decode_batch, encode_unit
 from hypercache.resp.execution.batch import batch, batch_request, parse_batch
 from hypercache.resp.execution.run_at import at
+from hypercache.resp.metadata.traits import IS_BATCH
 from hypercache.resp.placement import key_positions
 
 if TYPE_CHECKING:
@@ -124,7 +125,7 @@ def written_by(request: list[bytes], depth: int = 0) -> Iterator[bytes | None]:
         yield None
     elif entry.name == at.name:
         yield from written_by(request[2:], depth + 1)
-    elif entry.name == batch.name:
+    elif IS_BATCH in entry.traits:
         try:
             _, commands = parse_batch(request)
         except CommandError:

@@ -18,6 +18,7 @@ from hypercache.limits import (
     SENTINEL_REFERRALS_MAX_COUNT,
     STORE_NAME_MAX_BYTES,
 )
+from hypercache.resp.metadata.traits import DISCOVERY
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.resp.sentinel_events import EVENT_CHANNELS, MasterState, events
 from hypercache.resp.sentinel_events import SWITCH_MASTER as SWITCH_MASTER
@@ -38,13 +39,6 @@ MASTER_NAME: Final = re.compile(rf"[!-~]{{1,{STORE_NAME_MAX_BYTES}}}")
 
 _EVENT_PATTERNS: Final = EVENT_CHANNELS | {b"[-+]sdown", b"[-+]odown", b"switch-master"}
 """The patterns that node-redis subscribes to. The last one lacks its sign there."""
-
-_DISCOVERY: Final = frozenset(
-    (
-        *("ping", "unsubscribe", "punsubscribe", "client|setinfo", "client|setname"),
-        *(f"sentinel|{name}" for name in ("get-master-addr-by-name", "master", "masters", "replicas", "slaves", "sentinels")),
-    )
-)
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -200,11 +194,11 @@ class Sentinel:
 
     def is_public(self, entry: Command, request: Sequence[bytes]) -> bool:
         """Return True if a request may run without authentication, because Sentinel clients send it."""
-        if self.requires_auth:
+        if self.requires_auth or not entry.built_in or DISCOVERY not in entry.traits:
             return False
-        if entry.name in ("subscribe", "psubscribe"):
-            return (EVENT_CHANNELS if entry.name == "subscribe" else _EVENT_PATTERNS).issuperset(request[1:])
-        return entry.built_in and entry.name in _DISCOVERY
+        if entry.channels in ("subscribe", "patterns"):
+            return (EVENT_CHANNELS if entry.channels == "subscribe" else _EVENT_PATTERNS).issuperset(request[1:])
+        return True
 
 
 def host_of(session: Session) -> str:

@@ -13,6 +13,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.metadata.categories import categories_of
+from hypercache.resp.metadata.traits import MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
@@ -26,9 +27,6 @@ deferred through `Session.later`. It raises CommandError to reply with an error.
 
 Walk = Generator[Callable[[], Any] | None, Any, bytes | Pieces]
 """A generator that runs a command incrementally (`hypercache.resp.execution.incremental`)."""
-
-EVERYWHERE: Final[set[str]] = set()
-"""Names of the commands that apply to all slots of a store (`Command.everywhere`)."""
 
 
 _TYPED_GROUPS: Final = frozenset(("hash", "list", "set", "sorted-set", "geo", "stream"))
@@ -110,6 +108,7 @@ class Command(msgspec.Struct):
         function: the implementation.
         arity: the number of arguments including the name; if negative, the minimum.
         flags: Redis' command flags: ``readonly write denyoom fast admin noscript loading stale no_auth …``.
+        traits: the special rules that apply to it (`hypercache.resp.metadata.traits`).
         keys: first key, last key and step, as in COMMAND INFO; zeros for no keys.
         find_keys: returns a request's key indexes if ``keys`` cannot express them, as with a ``numkeys`` argument. For an invalid
             request it returns no indexes, and the command reports the error.
@@ -214,6 +213,7 @@ class Command(msgspec.Struct):
     sees_queues: bool = False
     complexity: str = ""
     is_indivisible: Callable[[Sequence[bytes]], bool] | None = None
+    traits: frozenset[Trait] = frozenset()
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -231,22 +231,30 @@ class Command(msgspec.Struct):
         self.touches_session = self.flags.isdisjoint(("readonly", "write"))
         self.access = self.access or ("RO access" if "readonly" in self.flags else "RW access update")
         self.deletes = "delete" in self.access
-        reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
-        self.sees_queues = self.deletes or reads_queue or self.runs_script or self.name in ("exists", "type", "hypercache.batch")
         self.categories = categories_of(self)
         self.everywhere = bool(self.flushes or self.shares)
         # Whether the function can be called without special handling, unless the command blocks.
         others = self.steps is not None or self.answers_later or self.runs_script or self.everywhere or self.cluster_wide
         self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or others)
-        has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
-        reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
-        self.may_publish = self.runs_script or self.name in ("spublish", "hypercache.batch")
-        self.may_span = has_atomic_keys or reaches_further or self.name == "exec"
-        if self.everywhere:
-            EVERYWHERE.add(self.name)
+        self._apply_traits()
         if self.cluster_wide:
             for each in self.subcommands.values():
                 each.cluster_wide = True
+
+    def _apply_traits(self) -> None:
+        reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
+        self.sees_queues = self.deletes or reads_queue or self.runs_script or SEES_QUEUES in self.traits
+        has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
+        reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
+        self.may_publish = self.runs_script or MAY_PUBLISH in self.traits
+        self.may_span = has_atomic_keys or reaches_further or RUNS_TRANSACTION in self.traits
+
+    def inherit_traits(self, replaced: Command) -> None:
+        """Add the traits of the command that this one replaces, and likewise for its subcommands."""
+        self.traits |= replaced.traits
+        self._apply_traits()
+        for name in self.subcommands.keys() & replaced.subcommands.keys():
+            self.subcommands[name].inherit_traits(replaced.subcommands[name])
 
     def fresh(self) -> Command:
         """Return a copy with its own counters, set to zero."""
@@ -313,6 +321,7 @@ def command(
     key_specs: str = "",
     direct: Literal["", "quiet", "reload"] = "",
     databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None,
+    traits: Iterable[Trait] = (),
 ) -> Callable[[CommandFunction], Command]:
     """Declare the decorated function as a command. `Command` documents the parameters."""
     if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
@@ -355,6 +364,7 @@ def command(
             key_specs=key_specs,
             direct=direct,
             databases=databases,
+            traits=frozenset(traits),
         )
 
     return declare
@@ -418,7 +428,11 @@ class CommandTable:
     """A node's commands. Each table has its own counters."""
 
     def __init__(self, commands: list[Command]) -> None:
-        self.commands = {command.name: command.fresh() for command in commands}
+        self.commands: dict[str, Command] = {}
+        for entry in map(Command.fresh, commands):
+            if entry.name in self.commands:
+                entry.inherit_traits(self.commands[entry.name])
+            self.commands[entry.name] = entry
         # Commands by all-lower-case and all-upper-case name, for the hot path.
         self.by_spelling: dict[bytes, Command] = {}
         # Cached COMMAND INFO and COMMAND DOCS replies, by encoder, command name and protocol version.
@@ -439,7 +453,7 @@ class CommandTable:
         return table
 
     def extended(self, commands: Iterable[Command]) -> CommandTable:
-        """Return a new table with additional commands. A command replaces an existing one of the same name."""
+        """Return a new table with additional commands. A command replaces one of the same name, and inherits its traits."""
         return CommandTable([*self.commands.values(), *commands])
 
     def find(self, name: bytes) -> Command | None:

@@ -16,6 +16,7 @@ from hypercache.cluster_state.state import Use
 from hypercache.limits import SHARDING_REQUEST_SECONDS, SHARDING_RETRY_SECONDS, SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.named_stores import SWITCH_PENDING
 from hypercache.resp.execution.atomicity import SEVERAL_SLOTS, atomic_slot, other_databases, spans_slots, unit_of
+from hypercache.resp.metadata.traits import RUNS_TRANSACTION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -131,7 +132,9 @@ class AutoSharding:
     def _may_matter(self, session: Session, entry: Command) -> bool:
         """Return False if a request cannot concern sharding, without looking at its keys."""
         status = self._status(session.store.name)
-        return bool(status.records or status.awaited_by or entry.databases or (status.unsharded and entry.name == "exec"))
+        return bool(
+            status.records or status.awaited_by or entry.databases or (status.unsharded and RUNS_TRANSACTION in entry.traits)
+        )
 
     def _demand(self, session: Session, entry: Command, request: list[bytes]) -> _Demand:
         unit, store = unit_of(session, entry, request), session.store

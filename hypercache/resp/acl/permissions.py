@@ -11,6 +11,7 @@ from hypercache.resp.acl.catalogue import Catalogue, concerns_all_stores
 from hypercache.resp.acl.rules import ALL, EVERYTHING, READ, WRITE, Selector, User
 from hypercache.resp.arguments import is_integer
 from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.traits import READS_STORE, SELECTS_STORE
 from hypercache.resp.placement import key_positions
 
 if TYPE_CHECKING:
@@ -32,9 +33,6 @@ _REASONS: Final = (DATABASE, COMMAND, KEY, CHANNEL)
 
 _DATABASE, _COMMAND, _KEY, _CHANNEL = range(len(_REASONS))
 _DATA_CATEGORIES: Final = frozenset(("keyspace", "read", "write"))
-_SLOT_QUERIES: Final = frozenset(
-    ("cluster|countkeysinslot", "cluster|getkeysinslot", "hypercache.snapshot|open", "hypercache.snapshot|read")
-)
 
 _DETAILED: Final = {
     DATABASE: "User {user} has no permissions to access database {name}",
@@ -219,7 +217,7 @@ class _CompiledSelector:
                 is_forbidden = may_exist and int(name) not in allowed
             else:
                 # Only SELECT takes the name of a store.
-                is_forbidden = entry.name == "select" and not self.may_use(name.decode("utf-8", "replace"))
+                is_forbidden = SELECTS_STORE in entry.traits and not self.may_use(name.decode("utf-8", "replace"))
             if is_forbidden:
                 return request.index(name, 1)
         return 0 if entry.has_keys and not self.may_use(store) else None
@@ -246,7 +244,7 @@ class _CompiledSelector:
 def _uses_selected_store(entry: Command) -> bool:
     if entry.channels:
         return False
-    return entry.has_keys or entry.everywhere or entry.name in _SLOT_QUERIES or not _DATA_CATEGORIES.isdisjoint(entry.categories)
+    return entry.has_keys or entry.everywhere or READS_STORE in entry.traits or not _DATA_CATEGORIES.isdisjoint(entry.categories)
 
 
 def _required_permissions(access: str) -> int:

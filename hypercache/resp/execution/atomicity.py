@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.arguments import is_integer
+from hypercache.resp.metadata.traits import RUNS_TRANSACTION
 from hypercache.resp.placement import key_positions, may_split, only_slot
 from hypercache.slots import slot_of
 
@@ -40,7 +41,7 @@ def joined(one: int, other: int) -> int:
 
 def unit_of(session: Session, entry: Command, request: list[bytes]) -> Unit:
     """Return the commands that run atomically for a request: for EXEC the queued ones, otherwise the request itself."""
-    if entry.name != "exec":
+    if RUNS_TRANSACTION not in entry.traits:
         return ((entry, request),)
     transaction = session.transaction
     return () if transaction is None or transaction.broken else transaction.queued
@@ -48,10 +49,10 @@ def unit_of(session: Session, entry: Command, request: list[bytes]) -> Unit:
 
 def spans_slots(session: Session, entry: Command, unit: Unit) -> bool:
     """Return True if a request's unit accesses several slots. The watched keys of a transaction count."""
-    if entry.name != "exec" and (entry.shares is not None or "admin" in entry.flags or may_split(*unit[0])):
+    if RUNS_TRANSACTION not in entry.traits and (entry.shares is not None or "admin" in entry.flags or may_split(*unit[0])):
         return False
     slots = {atomic_slot(*each) for each in unit}
-    if entry.name == "exec" and unit:
+    if RUNS_TRANSACTION in entry.traits and unit:
         slots.update(slot_of(key) for _, key in session.watched)
     slots.discard(NO_SLOT)
     return len(slots) > 1 or SEVERAL_SLOTS in slots

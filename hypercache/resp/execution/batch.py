@@ -21,6 +21,7 @@ from hypercache.resp.execution.internal_request import runs_locally, submit
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
+from hypercache.resp.metadata.traits import IS_BATCH, JOINS_BATCH, MAY_PUBLISH, SEES_QUEUES, SELECTS_STORE
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulks, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
@@ -37,8 +38,6 @@ _BATCH: Final = "hypercache.batch"
 _BATCH_NAME: Final = _BATCH.encode()
 _MARKS: Final = "hypercache.marks"
 _WATCHED: Final = b"hypercache.watched"
-AT_PRIMARY: Final = frozenset(("select", "script|load"))
-"""Session commands that a batch on an unsharded store contains, because the commands after them depend on them."""
 
 _NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
 
@@ -93,6 +92,7 @@ _command = partial(command, group="transactions")
     "Runs commands atomically. Returns nil if a marked key has changed.",
     find_keys=_keys_of,
     between_nodes=True,
+    traits={IS_BATCH, SEES_QUEUES, MAY_PUBLISH},
 )
 def batch(session: Session, args: list[bytes]) -> bytes | None:
     store = session.store
@@ -115,7 +115,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
 
     def run() -> bytes:
-        if not any(entry.name == "select" for entry in entries):
+        if not any(SELECTS_STORE in entry.traits for entry in entries):
             return array(transaction_replies(session, zip(entries, requests, strict=True), call_in_batch))
         mapped_number = session.mapped_number
         try:
@@ -252,7 +252,7 @@ def _entry_of(session: Session, request: list[bytes], *, scripts: bool) -> Comma
 def is_batchable(session: Session, entry: Command) -> bool:
     """Return True if a command can be in a batch. A whole-store command needs a Raft log or an unsharded store."""
     if entry.touches_session:
-        return entry.name in AT_PRIMARY and has_one_primary(session)
+        return JOINS_BATCH in entry.traits and has_one_primary(session)
     if entry.answers_later:
         return False
     return not entry.everywhere or (entry.logged if session.store.log is not None else has_one_primary(session))

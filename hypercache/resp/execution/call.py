@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.execution.import_source import call_as_importer
+from hypercache.resp.metadata.traits import SKIP_SLOWLOG
 from hypercache.resp.replies import NIL2, NIL3, Pieces, error, null_array
 
 if TYPE_CHECKING:
@@ -22,9 +23,6 @@ _ERROR: Final = ord("-")
 _NIL_REPLIES: Final = (NIL2, NIL3, null_array(2))
 _FRAMING_MAX_BYTES: Final = 24
 """Upper limit on the RESP overhead of an argument, including its share of the array header."""
-
-_NOT_SLOW: Final = frozenset(("exec", "auth"))
-"""Never in the slow log: a transaction's commands are logged individually, and AUTH contains a password."""
 
 
 class DeferredReplyError(Exception):
@@ -61,7 +59,7 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     took = observed.took_ns = observed.timer() - began
     if reply is None and note_suspended(session, entry, request):
         return None
-    if took >= observed.slow_ns and entry.name not in _NOT_SLOW and not _will_block(entry, request, reply):
+    if took >= observed.slow_ns and SKIP_SLOWLOG not in entry.traits and not _will_block(entry, request, reply):
         observed.note_slow(session, request, took // 1000)
     if reply is not None:
         note_if_large(session, request, reply, took)
@@ -87,7 +85,7 @@ def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bo
         return False
     began = observed.timer() - observed.took_ns
     scheduler.entry = entry
-    if entry.name not in _NOT_SLOW:
+    if SKIP_SLOWLOG not in entry.traits:
         scheduler.on_end = lambda: observed.note_slow(session, request, (observed.timer() - began) // 1000)
     return True
 

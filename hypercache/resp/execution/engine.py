@@ -14,11 +14,12 @@ from hypercache.resp.execution.failover import closes_connection
 from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
+from hypercache.resp.metadata.traits import RUNS_TRANSACTION, WAITS
 from hypercache.resp.parser import RequestError, RequestParser
 from hypercache.resp.replies import Pieces, error
 from hypercache.resp.reply_limit import read_refusal
 from hypercache.resp.session import REPLY_ON, REPLY_SKIP, REPLY_SKIP_NEXT, Session
-from hypercache.resp.table import EVERYWHERE, Command, CommandTable
+from hypercache.resp.table import Command, CommandTable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
 
 _GETS: Final = (b"GET", b"get")
 _SETS: Final = (b"SET", b"set")
-_WAITS: Final = ("wait", "waitaof")
 
 
 class Engine(Executor):
@@ -93,7 +93,7 @@ class Engine(Executor):
     def blocked(self) -> bool:
         """Whether the command that waits is a blocking command, which may wait without limit."""
         run = self._awaited
-        return run is not None and not run.answered and (run.entries[0].blocks is not None or run.entries[0].name in _WAITS)
+        return run is not None and not run.answered and (run.entries[0].blocks is not None or WAITS in run.entries[0].traits)
 
     @property
     def behind(self) -> bool:
@@ -373,7 +373,7 @@ class Engine(Executor):
         run = self._awaited = self._new_batch([entry], None, writes=True)
 
         def resume(failure: str | None) -> None:
-            if failure is not None and entry.name == "exec":
+            if failure is not None and RUNS_TRANSACTION in entry.traits:
                 self._session.transaction, self._session.watched = None, {}
             self._on_replies(run, failure)
 
@@ -384,7 +384,7 @@ class Engine(Executor):
         session = self._session
         entries = [head]
         marked = session.tracking is not None and session.tracking.caching
-        if not (self._due or marked or session.server.halts) and session.trace is None and head.name not in EVERYWHERE:
+        if not (self._due or marked or session.server.halts) and session.trace is None and not head.everywhere:
             get, set_, plain = self._get, self._set, self._may_do_all
             for request in islice(self.stalled_requests, 1, together(self.stalled_requests, self._read_bytes)):
                 if plain and len(request) == 2 and request[0] in _GETS:
@@ -393,7 +393,7 @@ class Engine(Executor):
                     entries.append(set_)
                 else:
                     entry = self._data_command(request)
-                    if entry is None or entry.name in EVERYWHERE:
+                    if entry is None or entry.everywhere:
                         break
                     entries.append(entry)
         self._observe_batched(len(entries))

@@ -6,13 +6,20 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from hypercache.resp.commands.server.transactions import NEVER_QUEUED, name_after_select, selected_store
-from hypercache.resp.execution.batch import batch
+from hypercache.resp.commands.server.transactions import name_after_select, selected_store
 from hypercache.resp.execution.call import INTERNAL_ERROR, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.pause import is_paused
+from hypercache.resp.metadata.traits import (
+    ALLOW_BUSY,
+    ALLOW_SUBSCRIBED,
+    IS_BATCH,
+    NO_MULTI,
+    RUNS_IN_MULTI,
+    RUNS_TRANSACTION,
+    SELECTS_STORE,
+)
 from hypercache.resp.placement import only_slot
-from hypercache.resp.pubsub.commands import ALLOWED
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.resp.stats.tracing import UNTRACED
@@ -22,13 +29,6 @@ _ECHOED_ARGUMENTS_BYTES: Final = 128
 _INTERNAL_ERROR_START: Final = INTERNAL_ERROR[:-2]
 _HTTP: Final = (b"POST", b"HOST:")
 """Lines of an HTTP request, in which a web page could smuggle commands. As in Redis, they close the connection."""
-
-
-_WHILE_BUSY: Final = frozenset(("hello",))
-"""Commands allowed while a script is busy, although they lack the ``allow_busy`` flag."""
-
-_NOT_QUEUED: Final = frozenset(("save",))
-"""Commands forbidden in a transaction, although they lack the ``no_multi`` flag."""
 
 
 class Executor:
@@ -75,7 +75,7 @@ class Executor:
     def _refuse(self, entry: Command | None, line: str) -> bytes:
         if entry is not None:
             entry.rejections += 1
-            if entry.name == "exec":
+            if RUNS_TRANSACTION in entry.traits:
                 self._session.transaction = None
                 self._session.watched = {}
                 self._rebind = True
@@ -111,14 +111,14 @@ class Executor:
             session.last_command = entry.name
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())
-        if session.server.halts and entry.name not in _WHILE_BUSY and "allow_busy" not in entry.flags:
+        if session.server.halts and ALLOW_BUSY not in entry.traits and "allow_busy" not in entry.flags:
             if session.server.scripting.is_busy:
                 return self._refuse(entry, session.server.scripting.busy_error)
             if not session.forwarded and (busy := session.server.busy_primaries.errors.get(session.store.name)):
                 return self._refuse(entry, busy)
         if entry.denies_oom and not session.server.scheduler.suspended and not session.keyspace.make_room(session.store):
             return self._refuse(entry, OUT_OF_MEMORY)
-        if session.channels and session.in_subscriber_mode and entry.name not in ALLOWED:
+        if session.channels and session.in_subscriber_mode and ALLOW_SUBSCRIBED not in entry.traits:
             allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             return self._refuse(entry, f"ERR Can't execute '{entry.name}': {allowed}")
         return entry
@@ -178,9 +178,9 @@ class Executor:
             transaction.broken = True
             return entry
         assert isinstance(entry, Command)
-        if entry.name in NEVER_QUEUED:
+        if RUNS_IN_MULTI in entry.traits:
             return self._execute(request)
-        if "no_multi" in entry.flags or entry.answers_later or entry.name in _NOT_QUEUED:
+        if "no_multi" in entry.flags or entry.answers_later or NO_MULTI in entry.traits:
             transaction.broken = True
             return self._refuse(entry, "ERR Command not allowed inside a transaction")
         if unsupported := entry.unsupported_error(request, self._session.server.unsupported):
@@ -191,7 +191,7 @@ class Executor:
         if elsewhere:
             transaction.broken = True
             return self._refuse(entry, elsewhere)
-        if entry.name == "select":
+        if SELECTS_STORE in entry.traits:
             transaction.selected = name_after_select(self._session, request[1])
         return transaction.queue(entry, request)
 
@@ -248,7 +248,7 @@ class Executor:
     def _execute_unconfirmed(self, request: list[bytes]) -> bytes | None:
         """Run a subscription command. Others wait until the cluster has confirmed the connection's earlier commands."""
         entry = self._table.resolve(request)
-        return self._for_output()(request) if entry is not None and entry.name in ALLOWED else None
+        return self._for_output()(request) if entry is not None and ALLOW_SUBSCRIBED in entry.traits else None
 
     def _for_output(self) -> Callable[[list[bytes]], bytes | None]:
         """Return the execute function for the session's subscriptions and reply mode."""
@@ -340,7 +340,7 @@ class Executor:
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""
-        if self._session.store.log is not None and (entry.runs_script or entry.name == batch.name):
+        if self._session.store.log is not None and (entry.runs_script or IS_BATCH in entry.traits):
             return True
         if entry.may_span and self._switch_for(entry, request) is not None:
             return True

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.errors import CommandError
 from hypercache.resp.lua.shebang import ScriptFlag, read_script_flags
+from hypercache.resp.metadata.traits import ALLOW_PAUSED, COUNTS_AS_WRITE, RUNS_TRANSACTION
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
-
-MAY_REPLICATE: Final = frozenset(("pfcount", "publish", "spublish"))
-"""Commands without the write flag that Redis treats as writes, because they update a cached count or deliver messages."""
-_PAUSES: Final = ("client|unpause", "client|pause")
 
 
 def is_paused(session: Session, entry: Command, request: list[bytes]) -> bool:
@@ -23,17 +20,17 @@ def is_paused(session: Session, entry: Command, request: list[bytes]) -> bool:
     if session.keyspace.now_ms >= server.pause_until_ms:
         server.pause_until_ms = 0
         return False
-    if not server.pause_writes_only and entry.name not in _PAUSES:
+    if not server.pause_writes_only and ALLOW_PAUSED not in entry.traits:
         return True
     transaction = session.transaction
-    commands = transaction.queued if transaction is not None and entry.name == "exec" else [(entry, request)]
+    commands = transaction.queued if transaction is not None and RUNS_TRANSACTION in entry.traits else [(entry, request)]
     return any(_writes(session, *each) for each in commands)
 
 
 def _writes(session: Session, entry: Command, request: list[bytes]) -> bool:
     if entry.runs_script and "write" in entry.flags:
         return not _script_flags(session, entry, request) & ScriptFlag.NO_WRITES
-    return "write" in entry.flags or entry.name in MAY_REPLICATE
+    return "write" in entry.flags or COUNTS_AS_WRITE in entry.traits
 
 
 def _script_flags(session: Session, entry: Command, request: list[bytes]) -> ScriptFlag:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.limits import RAFT_PLUGIN_GROUP_MAX_BYTES, RAFT_PLUGIN_GROUP_MAX_COUNT
+from hypercache.resp.metadata.traits import RESTORES_DUMP
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK
 from hypercache.resp.session import Session, internal_session
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 def needs_draft(session: Session, entry: Command, request: list[bytes]) -> bool:
     """Return True if a data command runs a plug-in's code, and so must stay out of a Raft log."""
-    if entry.name not in ("restore", "hypercache.restoreparts"):
+    if RESTORES_DUMP not in entry.traits:
         return not entry.built_in
     return module_code(request[3]) > BUILT_IN_CODE_MAX and "PLUGIN_WRITES" not in session.server.unsupported
 

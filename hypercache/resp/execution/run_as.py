@@ -52,7 +52,7 @@ def as_(session: Session, args: list[bytes]) -> bytes | None:
     """Run a request as a user: ``name rules numkeys key … command argument …``."""
     request = unwrap_request(args)
     entry = session.server.table.resolve(request)
-    if entry is None or not entry.runs_script or entry.name == _AS or not entry.accepts(len(request)):
+    if entry is None or not entry.runs_script or entry.between_nodes or not entry.accepts(len(request)):
         raise CommandError("ERR not a script command")
     before, session.account = session.account, session.server.users.remote_account(args[1], args[2])
     try:

@@ -16,6 +16,7 @@ from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.metadata.traits import JOINS_BATCH
 from hypercache.resp.replies import OK, ONE, ZERO, array, bulk, bulk_or_nil, error
 from hypercache.resp.reply_scanner import text_of
 from hypercache.resp.table import Command, CommandFunction, command, container
@@ -240,6 +241,7 @@ def _run_on_peers(session: Session, entry: Command, *arguments: bytes, reply: by
     tips="request_policy:all_nodes response_policy:all_succeeded",
     direct="reload",
     complexity="O(N) for N bytes of code",
+    traits={JOINS_BATCH},
 )
 @forward_from_proxy
 def load(session: Session, args: list[bytes]) -> bytes | None:

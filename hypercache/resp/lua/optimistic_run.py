@@ -24,6 +24,7 @@ from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_at import with_fixed_time
+from hypercache.resp.metadata.traits import IGNORES_VALUE, USES_STRING_RANGE
 from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD
 from hypercache.resp.replies import error, integer, null_array
@@ -56,7 +57,6 @@ _ALL_KEYS: Final = "ERR '{}' does not see what the script has written on this st
 _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
 _NO_DEFERRAL: Final = "ERR '{}' cannot defer its reply on a store of level raft"
 _TOO_MANY_MESSAGES: Final = f"ERR a script on a store of level raft publishes at most {RAFT_SCRIPT_MESSAGES_MAX_BYTES} bytes"
-_PUBLISHED_KINDS: Final = {"publish": CHANNEL, "spublish": SHARD}
 
 _OVERLAYS: Final[Mapping[type, Callable[[Any], Overlay]]] = {
     Hash: HashOverlay,
@@ -67,16 +67,6 @@ _OVERLAYS: Final[Mapping[type, Callable[[Any], Overlay]]] = {
     Stream: StreamOverlay,
 }
 _TYPE_GROUPS: Final = frozenset(("bitmap", "geo", "hash", "hyperloglog", "list", "set", "sorted-set", "stream", "string"))
-_ON_STRING_RANGES: Final = frozenset(
-    ("append", "bitfield", "bitfield_ro", "getbit", "getrange", "setbit", "setrange", "strlen", "substr")
-)
-_ON_KEYS: Final = frozenset(
-    (
-        "del", "exists", "expire", "expireat", "expiretime", "persist", "pexpire", "pexpireat", "pexpiretime", "pttl", "rename",
-        "renamenx", "touch", "ttl", "type", "unlink",
-    )
-)  # fmt: skip
-"""Commands that use a key, but not its value."""
 
 
 class Draft:
@@ -117,8 +107,8 @@ class Draft:
         if entry.runs_script:
             session.store = self._base
             return call(session, entry, request)
-        if entry.name in _PUBLISHED_KINDS:
-            return self._publish_later(session, _PUBLISHED_KINDS[entry.name], *request[1:])
+        if entry.channels == "publish" and entry.built_in:
+            return self._publish_later(session, SHARD if entry.has_keys else CHANNEL, *request[1:])
         if self._large and self._checked != (state := self._base_state()):
             # Entries were applied while the script was suspended.
             self._checked = state
@@ -202,7 +192,7 @@ class Draft:
                 changed.load(key, copied, self._base.deadline(key) or 0)
         value = changed.stored(key)
         if type(value) is bytes:
-            if entry.name in _ON_STRING_RANGES and changed.is_large(key):
+            if USES_STRING_RANGE in entry.traits and changed.is_large(key):
                 changed.load(key, StringOverlay(value), changed.deadline(key) or 0)
         elif isinstance(value, Overlay) and not _accepts(entry, value):
             changed.load(key, value.copied(), changed.deadline(key) or 0)
@@ -220,9 +210,9 @@ class Draft:
 
 def _accepts(entry: Command, overlay: Overlay) -> bool:
     """Return True if a command can use an overlay. Any other gets a copy."""
-    if entry.name in _ON_KEYS or not entry.built_in:
+    if IGNORES_VALUE in entry.traits or not entry.built_in:
         return entry.built_in
-    return entry.name in _ON_STRING_RANGES if isinstance(overlay, StringOverlay) else entry.group in _TYPE_GROUPS
+    return USES_STRING_RANGE in entry.traits if isinstance(overlay, StringOverlay) else entry.group in _TYPE_GROUPS
 
 
 def _uses_undeclared_keys(entry: Command, request: list[bytes]) -> bool:

@@ -17,10 +17,10 @@ from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_slot, joined, other_databases
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.internal_request import needs_declared_keys
-from hypercache.resp.execution.pause import MAY_REPLICATE
 from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
 from hypercache.resp.lua.shebang import ScriptFlag
+from hypercache.resp.metadata.traits import ALLOW_SCRIPT, COUNTS_AS_WRITE, SELECTS_STORE
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.placement import key_positions, pattern_slot, spread_error
 from hypercache.resp.replies import Pieces, error
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 Answer = int | bytes | bool | None | tuple[bytes, bytes]
 """The result type of `hypercache.scripting.runtime.Host.invoke`."""
 
-_ALLOWED_IN_SCRIPTS: Final = frozenset(("wait",))
-"""Commands that scripts may call, although they keep the ``noscript`` flag of earlier releases."""
 
 _NOT_ALLOWED: Final = "This Redis command is not allowed from script"
 _BAD_ARGUMENT_TYPE: Final = b"Lua redis lib command arguments must be strings or integers"
@@ -321,7 +319,7 @@ class Scripting:
         if server.monitor.monitors:
             server.monitor.show(session, request)
         if run.draft is not None:
-            if entry.name == "select":
+            if SELECTS_STORE in entry.traits:
                 return _OTHER_STORE, b"refused"
             reply = run.draft.call(session, entry, request)
             if run.draft.is_stale:
@@ -362,7 +360,7 @@ class Scripting:
             return "Unknown Redis command called from script"
         if not entry.accepts(len(request)):
             return "Wrong number of args calling Redis command from script"
-        if "noscript" in entry.flags and not (self.allows_noscript or entry.name in _ALLOWED_IN_SCRIPTS):
+        if "noscript" in entry.flags and not (self.allows_noscript or ALLOW_SCRIPT in entry.traits):
             return _NOT_ALLOWED
         rights = run.caller.account.permissions
         denial = None if rights is None else rights.denial(entry, request, run.store.name)
@@ -370,7 +368,7 @@ class Scripting:
             self._server.users.denials.add(run.caller, denial.reason, denial.name, context="lua")
             return denial.script_error()
         writes = "write" in entry.flags
-        if run.reads_only and (writes or entry.name in MAY_REPLICATE):
+        if run.reads_only and (writes or COUNTS_AS_WRITE in entry.traits):
             return "Write commands are not allowed from read-only scripts."
         if run.is_full and entry.denies_oom and not run.wrote:
             return "-" + OUT_OF_MEMORY

@@ -9,6 +9,7 @@ from typing import Any, Final, Literal
 from hypercache.errors import CommandError
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.traits import ALLOW_SUBSCRIBED, COUNTS_AS_WRITE, DISCOVERY, MAY_PUBLISH
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, subscription_reply
 from hypercache.resp.replies import array, bulk, bulks, integer, nil
 from hypercache.resp.sentinel_events import EVENT_CHANNELS, RESERVED_CHANNEL
@@ -17,10 +18,6 @@ from hypercache.resp.table import Command, CommandFunction, command, container
 
 _GROUP: Final = "pubsub"
 _FLAGS: Final = "pubsub noscript loading stale"
-ALLOWED: Final = frozenset(
-    ("ping", "subscribe", "ssubscribe", "unsubscribe", "sunsubscribe", "psubscribe", "punsubscribe", "quit", "reset")
-)
-"""Commands allowed for a subscribed RESP2 client, which cannot distinguish replies from messages."""
 
 
 def _confirm(session: Session, *parts: bytes) -> bytes | None:
@@ -73,6 +70,7 @@ subscribe = _subscribe_command(
     "Listens for messages published to channels.",
     syntax="channel...",
     complexity="O(N) for N channels",
+    traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 psubscribe = _subscribe_command(
     "psubscribe",
@@ -81,6 +79,7 @@ psubscribe = _subscribe_command(
     "Listens for messages published to channels that match patterns.",
     syntax="pattern={~pattern}...",
     complexity="O(N) for N patterns",
+    traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 ssubscribe = _subscribe_command(
     "ssubscribe",
@@ -89,6 +88,7 @@ ssubscribe = _subscribe_command(
     "Listens for messages published to shard channels.",
     syntax="shardchannel...",
     complexity="O(N) for N channels",
+    traits={ALLOW_SUBSCRIBED},
 )
 unsubscribe = _unsubscribe_command(
     "unsubscribe",
@@ -97,6 +97,7 @@ unsubscribe = _unsubscribe_command(
     "Stops listening to messages posted to channels.",
     syntax="[channel...]",
     complexity="O(N) for N channels",
+    traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 punsubscribe = _unsubscribe_command(
     "punsubscribe",
@@ -105,6 +106,7 @@ punsubscribe = _unsubscribe_command(
     "Stops listening to messages posted to channels that match patterns.",
     syntax="[~pattern...]",
     complexity="O(N) for N patterns",
+    traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 sunsubscribe = _unsubscribe_command(
     "sunsubscribe",
@@ -113,6 +115,7 @@ sunsubscribe = _unsubscribe_command(
     "Stops listening to messages posted to shard channels.",
     syntax="[shardchannel...]",
     complexity="O(N) for N channels",
+    traits={ALLOW_SUBSCRIBED},
 )
 
 
@@ -129,6 +132,7 @@ _command = partial(command, group=_GROUP)
     cluster_wide=True,
     syntax="channel message",
     complexity="O(N + P) for N receivers and P patterns",
+    traits={COUNTS_AS_WRITE},
 )
 def publish(session: Session, args: list[bytes]) -> bytes:
     """Publish to subscribers on all nodes and reply with their number."""
@@ -148,6 +152,7 @@ def publish(session: Session, args: list[bytes]) -> bytes:
     cluster_wide=True,
     syntax="shardchannel message",
     complexity="O(N) for N receivers",
+    traits={COUNTS_AS_WRITE, MAY_PUBLISH},
 )
 def spublish(session: Session, args: list[bytes]) -> bytes:
     return integer(session.server.channels.publish(SHARD, args[1], args[2]))

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import TRACKED_KEYS_MAX_COUNT
+from hypercache.resp.metadata.traits import IS_BATCH
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, bulks, integer, nil, push
 
@@ -30,8 +31,6 @@ CHANNEL: Final = b"__redis__:invalidate"
 
 _OLDEST_COUNT: Final = 1024
 """Number of eviction candidates fetched at a time."""
-
-_BATCH: Final = "hypercache.batch"
 
 
 class Tracking:
@@ -127,7 +126,7 @@ class Tracking:
         keys = [
             request[i]
             for entry, request in commands
-            if "readonly" in entry.flags or entry.runs_script or entry.name == _BATCH
+            if "readonly" in entry.flags or entry.runs_script or IS_BATCH in entry.traits
             for i in key_positions(entry, request)
         ]
         self._trackers.read(self.number, store.name, keys, elsewhere=True)
@@ -443,4 +442,4 @@ class Trackers:
 
 def _may_write(entry: Command) -> bool:
     """Return True if the command may write."""
-    return "write" in entry.flags or entry.runs_script or entry.name == _BATCH
+    return "write" in entry.flags or entry.runs_script or IS_BATCH in entry.traits

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.run_as import unwrap_request
+from hypercache.resp.metadata.traits import RUNS_TRANSACTION
 from hypercache.resp.replies import OK, array, bulk, bulks, integer
 from hypercache.resp.stats.latency import Latencies
 from hypercache.resp.table import command, container
@@ -186,7 +187,7 @@ class CommandMonitor:
         request = unwrap_request(request)
         entry = self._server.table.resolve(request)
         # The commands of a transaction or batch are recorded individually.
-        if entry is None or entry.between_nodes or entry.name == "exec":
+        if entry is None or entry.between_nodes or RUNS_TRANSACTION in entry.traits:
             return
         request_bytes = request_size(request)
         self.large_requests.add(session, request, request_bytes)

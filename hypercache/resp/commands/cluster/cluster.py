@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.commands.server.role import is_standalone
+from hypercache.resp.metadata.traits import READS_STORE
 from hypercache.resp.replies import OK, ZERO, array, bulk, bulks, described, integer, mapping, text, verbatim
 from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.topology import StandaloneTopology, Topology, TopologyNode, format_node_id, node_of, slot_ranges
@@ -319,7 +320,9 @@ def keyslot(session: Session, args: list[bytes]) -> bytes:
     return integer(slot_of(args[2]))
 
 
-@_command("cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.", syntax="#slot", complexity="O(1)")
+@_command(
+    "cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.", syntax="#slot", complexity="O(1)", traits={READS_STORE}
+)
 def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
     """Count this node's keys in a slot of the selected store."""
     slot = parse_int(args[2])
@@ -336,6 +339,7 @@ def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
     syntax="#slot #count",
     tips="nondeterministic_output",
     complexity="O(N) for N keys in the slot",
+    traits={READS_STORE},
 )
 def getkeysinslot(session: Session, args: list[bytes]) -> bytes:
     """List this node's keys in a slot of the selected store."""

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.metadata.traits import DISCOVERY
 from hypercache.resp.replies import array, bulk, described, null_array, simple, text
 from hypercache.resp.sentinel import Instance, Quorum, host_of, is_stack_exchange
 from hypercache.resp.sentinel_events import label
@@ -92,14 +93,19 @@ def _describe_master(session: Session, name: str) -> bytes:
     return _describe(session, name, primary, ("master",), more)
 
 
-@_by_name("sentinel|get-master-addr-by-name", summary="Returns the address of a store's primary.", complexity="O(N) for N members")
+@_by_name(
+    "sentinel|get-master-addr-by-name",
+    summary="Returns the address of a store's primary.",
+    complexity="O(N) for N members",
+    traits={DISCOVERY},
+)
 def get_master_addr_by_name(session: Session, args: list[bytes]) -> bytes:
     """Reply with the host and port, or with nil, which makes the client ask the next node."""
     primary = _primary(session, _name(session, args[2]))
     return null_array(session.resp) if primary is None else array([text(primary.host), text(str(primary.port))])
 
 
-@_by_name("sentinel|master", summary="Returns the state of a store's primary.", complexity="O(N) for N members")
+@_by_name("sentinel|master", summary="Returns the state of a store's primary.", complexity="O(N) for N members", traits={DISCOVERY})
 def master(session: Session, args: list[bytes]) -> bytes:
     name = _name(session, args[2])
     if session.library_name.startswith(b"node-redis") and _primary(session, name) is None:
@@ -108,7 +114,7 @@ def master(session: Session, args: list[bytes]) -> bytes:
     return _describe_master(session, name)
 
 
-@_command("sentinel|masters", 2, _FLAGS, "Returns the primaries of all stores.", complexity="O(N) for N stores")
+@_command("sentinel|masters", 2, _FLAGS, "Returns the primaries of all stores.", complexity="O(N) for N stores", traits={DISCOVERY})
 def masters(session: Session, args: list[bytes]) -> bytes:
     """List each store, and the default store again under each of its configured names: redis-py searches this list."""
     if is_stack_exchange(session):
@@ -149,13 +155,18 @@ replicas = _by_name(
     summary="Returns a store's replicas.",
     since="5.0.0",
     complexity="O(N) for N members",
+    traits={DISCOVERY},
 )(_list_replicas)
 slaves = _by_name(
-    "sentinel|slaves", flags=f"{_FLAGS} no_multi", summary="Returns a store's replicas.", complexity="O(N) for N members"
+    "sentinel|slaves",
+    flags=f"{_FLAGS} no_multi",
+    summary="Returns a store's replicas.",
+    complexity="O(N) for N members",
+    traits={DISCOVERY},
 )(_list_replicas)
 
 
-@_by_name("sentinel|sentinels", summary="Returns the other nodes.", complexity="O(N) for N members")
+@_by_name("sentinel|sentinels", summary="Returns the other nodes.", complexity="O(N) for N members", traits={DISCOVERY})
 def sentinels(session: Session, args: list[bytes]) -> bytes:
     """List the other nodes. Their names are their addresses, which older versions of go-redis connect to."""
     _name(session, args[2])

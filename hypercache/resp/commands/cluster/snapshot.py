@@ -12,6 +12,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR
 from hypercache.resp.commands.cluster import shard_queries as queries
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.internal_request import finish_call
+from hypercache.resp.metadata.traits import READS_STORE
 from hypercache.resp.replies import OK, array, error, integer, nil, text
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import internal_session
@@ -91,6 +92,7 @@ def _freeze(session: Session, token: bytes, join: Callable[[list[bytes]], bytes]
     syntax="[LOCAL]",
     complexity="O(N) for N stores",
     reaches=queries.reads_all_keys,
+    traits={READS_STORE},
 )
 def open_(session: Session, args: list[bytes]) -> None:
     """With LOCAL, use this node's copy, even if it is outdated."""
@@ -118,6 +120,7 @@ def open_(session: Session, args: list[bytes]) -> None:
     "Returns the next page of the selected store's snapshot.",
     complexity="O(N) for N bytes in the values that begin in the page",
     reaches=queries.reads_all_keys,
+    traits={READS_STORE},
 )
 def read(session: Session, args: list[bytes]) -> bytes | None:
     """Reply with a number of keys and the next bytes of their RDB entries; nil at the end. An error skips nothing."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.metadata.traits import ALLOW_SCRIPT, WAITS
 from hypercache.resp.replies import ONE, ZERO, array, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import Session, internal_session
@@ -257,6 +258,7 @@ _command = partial(command, group="generic")
     tips="request_policy:all_shards response_policy:agg_min",
     direct="quiet",
     complexity="O(N) messages for N nodes, shared by concurrent clients",
+    traits={ALLOW_SCRIPT, WAITS},
 )
 def wait(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""
@@ -284,6 +286,7 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     syntax="#numlocal #numreplicas #timeout",
     complexity="O(N^2) messages for N nodes, shared by concurrent clients",
     tips="request_policy:all_shards response_policy:agg_min",
+    traits={WAITS},
 )
 def waitaof(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for fsync: ``WAITAOF numlocal numreplicas milliseconds``. Replies with both counts."""

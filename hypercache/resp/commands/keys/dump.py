@@ -12,6 +12,7 @@ from hypercache.limits import QUORUM_FRAME_SPARE_BYTES, TRANSFER_MAX_BYTES
 from hypercache.resp.arguments import SYNTAX_ERROR, is_integer, parse_int, tags_option
 from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
 from hypercache.resp.commands.keys.keys import look_up
+from hypercache.resp.metadata.traits import RESTORES_DUMP
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, array, bulk, integer, nil, text
 from hypercache.resp.reply_scanner import elements
@@ -66,6 +67,7 @@ def _required_feature(request: Sequence[bytes]) -> str:
     wants=_required_feature,
     syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
+    traits={RESTORES_DUMP},
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
     """Create a key from a dump. A dump has no tags, so that Redis can load it; the option TAGS supplies them."""
@@ -130,6 +132,7 @@ def _key_and_parts(request: Sequence[bytes]) -> Sequence[int]:
     wants=lambda _: "BACKUPS",
     syntax="&key #ttl head #numkeys &part... [REPLACE] [ABSTTL] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
+    traits={RESTORES_DUMP},
 )
 def restore_parts(session: Session, args: list[bytes]) -> bytes | None:
     """Run RESTORE with a payload that is too large for one command: ``head``, then the strings in the keys ``part``.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, parse_int
 from hypercache.resp.execution.run_at import read_time
+from hypercache.resp.metadata.traits import IGNORES_VALUE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
 from hypercache.resp.table import Command, Needs, command
@@ -86,6 +87,7 @@ EXPIRE = _setter(
     relative=True,
     syntax="&key #seconds [condition=(NX|XX|GT|LT)]",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 PEXPIRE = _setter(
     "pexpire",
@@ -95,6 +97,7 @@ PEXPIRE = _setter(
     relative=True,
     syntax="&key #milliseconds [condition=(NX|XX|GT|LT)]",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 EXPIREAT = _setter(
     "expireat",
@@ -104,6 +107,7 @@ EXPIREAT = _setter(
     relative=False,
     syntax="&key @unix-time-seconds [condition=(NX|XX|GT|LT)]",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 PEXPIREAT = _setter(
     "pexpireat",
@@ -113,6 +117,7 @@ PEXPIREAT = _setter(
     relative=False,
     syntax="&key @unix-time-milliseconds [condition=(NX|XX|GT|LT)]",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 
 
@@ -143,6 +148,7 @@ TTL = _getter(
     syntax="&key",
     tips="nondeterministic_output",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 PTTL = _getter(
     "pttl",
@@ -153,6 +159,7 @@ PTTL = _getter(
     syntax="&key",
     tips="nondeterministic_output",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 EXPIRETIME = _getter(
     "expiretime",
@@ -162,6 +169,7 @@ EXPIRETIME = _getter(
     relative=False,
     syntax="&key",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 PEXPIRETIME = _getter(
     "pexpiretime",
@@ -171,6 +179,7 @@ PEXPIRETIME = _getter(
     relative=False,
     syntax="&key",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 
 
@@ -186,6 +195,7 @@ PEXPIRETIME = _getter(
     needs=Needs.KEY,
     syntax="&key",
     complexity="O(1)",
+    traits={IGNORES_VALUE},
 )
 def persist(session: Session, args: list[bytes]) -> bytes:
     """Remove a key's deadline. Replies with 1 if it had one."""

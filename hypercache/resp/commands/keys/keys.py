@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int32
+from hypercache.resp.metadata.traits import IGNORES_VALUE, SEES_QUEUES
 from hypercache.resp.placement import added
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, ONE, ZERO, integer, nil, simple, text
@@ -69,6 +70,7 @@ _command = partial(command, group=_GROUP)
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
     complexity="O(N) for N keys, plus the time to free their values",
+    traits={IGNORES_VALUE},
 )
 def del_(session: Session, args: list[bytes]) -> bytes:
     return integer(sum([_delete(session, key) for key in args[1:]]))
@@ -87,6 +89,7 @@ def del_(session: Session, args: list[bytes]) -> bytes:
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
     complexity="O(N) for N keys, plus the time to free their values",
+    traits={IGNORES_VALUE},
 )
 def unlink(session: Session, args: list[bytes]) -> bytes:
     """Same as DEL: a value is a single object, and freeing it is too fast to be worth deferring."""
@@ -105,6 +108,7 @@ def unlink(session: Session, args: list[bytes]) -> bytes:
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
     complexity="O(N) for N keys",
+    traits={SEES_QUEUES, IGNORES_VALUE},
 )
 def exists(session: Session, args: list[bytes]) -> bytes:
     """Count the keys that exist. A key named twice counts twice."""
@@ -126,6 +130,7 @@ def exists(session: Session, args: list[bytes]) -> bytes:
     needs=Needs.KEY,
     syntax="&key",
     complexity="O(1)",
+    traits={SEES_QUEUES, IGNORES_VALUE},
 )
 def type_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the type name, or ``none`` for a missing key."""
@@ -146,6 +151,7 @@ def type_(session: Session, args: list[bytes]) -> bytes:
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
     complexity="O(N) for N keys",
+    traits={IGNORES_VALUE},
 )
 def touch(session: Session, args: list[bytes]) -> bytes:
     """Update the keys' LRU/LFU state and reply with the number that exist."""
@@ -178,6 +184,7 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
     access="RW access delete, OW update",
     syntax="&key &newkey",
     complexity="At most O(N) for N bytes in the value",
+    traits={IGNORES_VALUE},
 )
 def rename(session: Session, args: list[bytes]) -> bytes:
     """Rename a key, overwriting the destination."""
@@ -197,6 +204,7 @@ def rename(session: Session, args: list[bytes]) -> bytes:
     access="RW access delete, OW insert",
     syntax="&key &newkey",
     complexity="At most O(N) for N bytes in the value",
+    traits={IGNORES_VALUE},
 )
 def renamenx(session: Session, args: list[bytes]) -> bytes:
     """Rename a key if the destination does not exist."""

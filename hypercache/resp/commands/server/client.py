@@ -9,6 +9,7 @@ from hypercache.resp import session as modes
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.commands.server.client_filters import FILTER_SYNTAX, flags_of, matching_clients
 from hypercache.resp.execution.import_source import NOT_IMPORTING
+from hypercache.resp.metadata.traits import ALLOW_PAUSED, DISCOVERY
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.pubsub.tracking_commands import (
     client_caching,
@@ -114,7 +115,16 @@ def client_getname(session: Session, args: list[bytes]) -> bytes:
     return bulk(session.name) if session.name else nil(session.resp)
 
 
-@client_command("setname", 3, "Sets the connection name.", "2.6.9", syntax="connection-name", direct="quiet", complexity="O(1)")
+@client_command(
+    "setname",
+    3,
+    "Sets the connection name.",
+    "2.6.9",
+    syntax="connection-name",
+    direct="quiet",
+    complexity="O(1)",
+    traits={DISCOVERY},
+)
 def client_setname(session: Session, args: list[bytes]) -> bytes:
     check_name(args[2])
     session.name = args[2]
@@ -129,6 +139,7 @@ def client_setname(session: Session, args: list[bytes]) -> bytes:
     syntax="attr=(LIB-NAME:libname|LIB-VER:libver)",
     direct="quiet",
     complexity="O(1)",
+    traits={DISCOVERY},
 )
 def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     attribute = args[2].upper()
@@ -214,7 +225,14 @@ def _kill(session: Session, clients: list[Client]) -> None:
 
 
 @client_command(
-    "pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN, syntax="#timeout [mode=(WRITE|ALL)]", complexity="O(1)"
+    "pause",
+    -3,
+    "Suspends commands processing.",
+    "3.0.0",
+    _ADMIN,
+    syntax="#timeout [mode=(WRITE|ALL)]",
+    complexity="O(1)",
+    traits={ALLOW_PAUSED},
 )
 def client_pause(session: Session, args: list[bytes]) -> bytes:
     """Pause all commands, or only writes, for a number of milliseconds."""
@@ -234,7 +252,9 @@ def client_pause(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@client_command("unpause", 2, "Resumes processing commands from paused clients.", "6.2.0", _ADMIN, complexity="O(1)")
+@client_command(
+    "unpause", 2, "Resumes processing commands from paused clients.", "6.2.0", _ADMIN, complexity="O(1)", traits={ALLOW_PAUSED}
+)
 def client_unpause(session: Session, args: list[bytes]) -> bytes:
     session.server.pause_until_ms = 0
     return OK

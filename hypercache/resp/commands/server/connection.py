@@ -10,6 +10,15 @@ from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.acl.account import DEFAULT
 from hypercache.resp.arguments import is_integer, parse_int
 from hypercache.resp.commands.server.client import check_name
+from hypercache.resp.metadata.traits import (
+    ALLOW_BUSY,
+    ALLOW_SUBSCRIBED,
+    DISCOVERY,
+    JOINS_BATCH,
+    RUNS_IN_MULTI,
+    SELECTS_STORE,
+    SKIP_SLOWLOG,
+)
 from hypercache.resp.replies import OK, PONG, array, bulk, bulks, error, integer, mapping, simple
 from hypercache.resp.table import command
 from hypercache.version import REDIS_VERSION
@@ -57,6 +66,7 @@ _command = partial(command, group=_GROUP)
     syntax="[message]",
     tips="request_policy:all_shards response_policy:all_succeeded",
     complexity="O(1)",
+    traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 def ping(session: Session, args: list[bytes]) -> bytes:
     """Reply with PONG, or echo the argument."""
@@ -79,6 +89,7 @@ def echo(session: Session, args: list[bytes]) -> bytes:
     "Authenticates the connection.",
     syntax="[username] password",
     complexity="O(N) for N passwords of the user",
+    traits={SKIP_SLOWLOG},
 )
 def auth(session: Session, args: list[bytes]) -> bytes:
     """Authenticate: ``AUTH [username] password``."""
@@ -103,6 +114,7 @@ def auth(session: Session, args: list[bytes]) -> bytes:
     syntax="[arguments={#protover [AUTH:username_password={username password}] [SETNAME:clientname]}]",
     direct="reload",
     complexity="O(1)",
+    traits={ALLOW_BUSY},
 )
 def hello(session: Session, args: list[bytes]) -> bytes:
     """Choose the protocol version: ``HELLO [2|3 [AUTH user password] [SETNAME name]]``."""
@@ -151,6 +163,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     direct="reload",
     databases=lambda request: request[1:],
     complexity="O(1)",
+    traits={JOINS_BATCH, SELECTS_STORE},
 )
 def select(session: Session, args: list[bytes]) -> bytes | None:
     stores, name = session.server.stores, args[1]
@@ -195,7 +208,14 @@ def _select_named(session: Session, name: str, number: int) -> bool:
     return True
 
 
-@_command("quit", -1, "noscript loading stale fast no_auth allow_busy", "Closes the connection.", complexity="O(1)")
+@_command(
+    "quit",
+    -1,
+    "noscript loading stale fast no_auth allow_busy",
+    "Closes the connection.",
+    complexity="O(1)",
+    traits={ALLOW_SUBSCRIBED, RUNS_IN_MULTI},
+)
 def quit_(session: Session, args: list[bytes]) -> bytes:
     session.closing = True
     return OK
@@ -208,6 +228,7 @@ def quit_(session: Session, args: list[bytes]) -> bytes:
     "Resets the connection.",
     since="6.2.0",
     complexity="O(N) for N subscriptions and watched keys",
+    traits={ALLOW_SUBSCRIBED, RUNS_IN_MULTI},
 )
 def reset(session: Session, args: list[bytes]) -> bytes:
     session.reset()

@@ -19,6 +19,7 @@ from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_pr
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.metadata.traits import RUNS_IN_MULTI, RUNS_TRANSACTION, SELECTS_STORE, SKIP_SLOWLOG
 from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
@@ -34,8 +35,6 @@ if TYPE_CHECKING:
 _GROUP: Final = "transactions"
 _FLAGS: Final = "noscript loading stale fast allow_busy"
 _NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
-NEVER_QUEUED: Final = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
-"""Commands that run immediately inside MULTI."""
 
 
 class Transaction(msgspec.Struct, eq=False):
@@ -83,7 +82,7 @@ def name_after_select(session: Session, argument: bytes) -> str:
 _command = partial(command, group=_GROUP)
 
 
-@_command("multi", 1, _FLAGS, "Starts a transaction.", since="1.2.0", complexity="O(1)")
+@_command("multi", 1, _FLAGS, "Starts a transaction.", since="1.2.0", complexity="O(1)", traits={RUNS_IN_MULTI})
 def multi(session: Session, args: list[bytes]) -> bytes:
     if session.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
@@ -99,6 +98,7 @@ def multi(session: Session, args: list[bytes]) -> bytes:
     since="2.0.0",
     direct="reload",
     complexity="O(N) for N queued commands and watched keys",
+    traits={RUNS_IN_MULTI},
 )
 def discard(session: Session, args: list[bytes]) -> bytes:
     """Discard the transaction and unwatch all keys."""
@@ -134,6 +134,7 @@ def unwatch(session: Session, args: list[bytes]) -> bytes:
     syntax="&key...",
     direct="quiet",
     complexity="O(N) for N keys",
+    traits={RUNS_IN_MULTI},
 )
 def watch(session: Session, args: list[bytes]) -> bytes | None:
     """Make EXEC abort if one of the keys changes before it."""
@@ -167,6 +168,7 @@ def watch(session: Session, args: list[bytes]) -> bytes | None:
     "Executes all commands in a transaction.",
     since="1.2.0",
     complexity="That of the queued commands",
+    traits={RUNS_IN_MULTI, RUNS_TRANSACTION, SKIP_SLOWLOG},
 )
 def exec_(session: Session, args: list[bytes]) -> bytes | None:
     """Run the queued commands and return their replies, or nil if a watched key has changed."""
@@ -275,7 +277,7 @@ def _check_selected(session: Session, queued: Sequence[tuple[Command, list[bytes
     """Raise CommandError, before anything runs, if a data command follows the SELECT of a store that another node serves."""
     router, store = session.server.router, session.store
     for entry, request in queued if router is not None else ():
-        if entry.name == "select":
+        if SELECTS_STORE in entry.traits:
             chosen = _selected_by(session, request[1])
             store = store if chosen is None else chosen
         elif not entry.touches_session and store.level == ASYNC and not _shares_primary(session, store):
@@ -288,7 +290,7 @@ def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> N
     """Raise CommandError if a queued command cannot be part of a batch, or cannot go into the store's log."""
     log = session.store.log
     for entry, request in queued:
-        if (entry.name == "select" or not entry.touches_session) and not is_batchable(session, entry):
+        if (SELECTS_STORE in entry.traits or not entry.touches_session) and not is_batchable(session, entry):
             if entry.everywhere and log is None and not session.clustered:
                 raise _aborted(spread_error(session.store, f"{entry.name.upper()} in a transaction"))
             raise _aborted(_NOT_ALLOWED.format(name=entry.name))
@@ -310,7 +312,7 @@ def _run_as_batch(
     for entry, request in queued:
         is_local = entry.touches_session and not is_batchable(session, entry)
         refusals.append(None if is_local else _acl_error(session, entry, request, selected))
-        if entry.name == "select" and not refusals[-1]:
+        if SELECTS_STORE in entry.traits and not refusals[-1]:
             selected = name_after_select(session, request[1])
     sent = [each for each, refusal in zip(queued, refusals, strict=True) if refusal == ""]
 
@@ -324,7 +326,7 @@ def _run_as_batch(
             if refusal is None:
                 return _run(session, entry, request)
             result = error(refusal) if refusal else next(replies)
-            return _run(session, entry, request) if entry.name == "select" and result == OK else result
+            return _run(session, entry, request) if SELECTS_STORE in entry.traits and result == OK else result
 
         done(array([reply_to(*each, refusal) for each, refusal in zip(queued, refusals, strict=True)]))
 

@@ -10,6 +10,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.strings import missing_string
+from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import array, integer, nil
 from hypercache.resp.table import command
@@ -198,6 +199,7 @@ _command = partial(command, group=_GROUP, keys=(1, 1, 1))
         "#offset #increment})})...]"
     ),
     complexity="O(N) for N operations",
+    traits={USES_STRING_RANGE},
 )
 def bitfield(session: Session, args: list[bytes]) -> bytes:
     return _run(session, args, read_only=False)
@@ -211,6 +213,7 @@ def bitfield(session: Session, args: list[bytes]) -> bytes:
     since="6.0.0",
     syntax="&key [GET:encoding_offset={encoding #offset}++]",
     complexity="O(N) for N operations",
+    traits={USES_STRING_RANGE},
 )
 def bitfield_ro(session: Session, args: list[bytes]) -> bytes:
     return _run(session, args, read_only=True)

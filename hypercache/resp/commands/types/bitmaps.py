@@ -11,6 +11,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, slice_bounds
 from hypercache.resp.commands.types.bit_kernels import OPERATIONS, combined, count_ones, first_mismatch
 from hypercache.resp.commands.types.strings import missing_string
 from hypercache.resp.execution.incremental import run_incrementally, run_to_completion
+from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import MINUS_ONE, ONE, ZERO, integer
 from hypercache.resp.table import Walk, command
@@ -47,6 +48,7 @@ _command = partial(command, group=_GROUP, keys=_KEY)
     since="2.2.0",
     syntax="&key #offset #value",
     complexity="O(1); at most the length of the string if it grows or is copied",
+    traits={USES_STRING_RANGE},
 )
 def setbit(session: Session, args: list[bytes]) -> bytes:
     """Set a bit and reply with its old value."""
@@ -71,7 +73,16 @@ def setbit(session: Session, args: list[bytes]) -> bytes:
     return ONE if byte & mask else ZERO
 
 
-@_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0", syntax="&key #offset", complexity="O(1)")
+@_command(
+    "getbit",
+    3,
+    "readonly fast",
+    "Returns a bit value by offset.",
+    since="2.2.0",
+    syntax="&key #offset",
+    complexity="O(1)",
+    traits={USES_STRING_RANGE},
+)
 def getbit(session: Session, args: list[bytes]) -> bytes:
     """Reply with a bit. Bits past the end of the string are 0."""
     offset = parse_bit_offset(session, args[2])

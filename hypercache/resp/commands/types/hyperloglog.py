@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.commands.types import hll
 from hypercache.resp.commands.types.strings import missing_string, read
+from hypercache.resp.metadata.traits import COUNTS_AS_WRITE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, ONE, ZERO, array, integer, simple
 from hypercache.resp.table import command
@@ -83,6 +84,7 @@ def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
     access="RW access",
     syntax="&key...",
     complexity="O(N) for N keys",
+    traits={COUNTS_AS_WRITE},
 )
 def pfcount(session: Session, args: list[bytes]) -> bytes:
     """Reply with the estimated cardinality of the union of the keys."""

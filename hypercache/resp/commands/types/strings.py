@@ -26,6 +26,7 @@ from hypercache.resp.arguments import (
 )
 from hypercache.resp.execution.fill_lease_issuer import issuer_for
 from hypercache.resp.execution.incremental import run_incrementally
+from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
@@ -590,6 +591,7 @@ def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
     access="RW insert",
     syntax="&key value",
     complexity="O(N) for N written bytes; at most the length of the string if it is copied",
+    traits={USES_STRING_RANGE},
 )
 def append(session: Session, args: list[bytes]) -> bytes:
     """Append to a string, creating it if necessary, and reply with its length."""
@@ -615,6 +617,7 @@ def _length_of(session: Session, key: bytes) -> int:
     access="RO",
     syntax="&key",
     complexity="O(1)",
+    traits={USES_STRING_RANGE},
 )
 def strlen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(read(session, args[1]) or b""))
@@ -649,6 +652,7 @@ def _large_substring(value: bytes, low: int, high: int) -> Walk:
     since="2.4.0",
     syntax="&key #start #end",
     complexity="O(N) for N bytes in the range",
+    traits={USES_STRING_RANGE},
 )
 def getrange(session: Session, args: list[bytes]) -> bytes | None:
     """Reply with a substring. Both ends are inclusive."""
@@ -662,6 +666,7 @@ def getrange(session: Session, args: list[bytes]) -> bytes | None:
     "Returns a substring from a string value.",
     syntax="&key #start #end",
     complexity="O(N) for N bytes in the range",
+    traits={USES_STRING_RANGE},
 )
 def substr(session: Session, args: list[bytes]) -> bytes | None:
     """The old name of GETRANGE."""
@@ -677,6 +682,7 @@ def substr(session: Session, args: list[bytes]) -> bytes | None:
     access="RW update",
     syntax="&key #offset value",
     complexity="O(N) for N written bytes; at most the length of the string if it is copied",
+    traits={USES_STRING_RANGE},
 )
 def setrange(session: Session, args: list[bytes]) -> bytes:
     """Overwrite part of a string, padding with zero bytes, and reply with its length."""

@@ -1,0 +1,84 @@
+"""Which commands have each trait."""
+
+from __future__ import annotations
+
+from pkgutil import resolve_name
+
+import pytest
+
+from hypercache.plugin_loader.commands import checked_command
+from hypercache.resp import built_in_commands
+from hypercache.resp.metadata import traits
+from hypercache.resp.replies import OK
+from hypercache.resp.table import command, container
+
+COMMANDS = [each for entry in built_in_commands().commands.values() for each in (entry, *entry.subcommands.values())]
+EXPECTED = {
+    "ALLOW_BUSY": "hello",
+    "ALLOW_SCRIPT": "wait",
+    "ALLOW_SUBSCRIBED": "ping subscribe ssubscribe unsubscribe sunsubscribe psubscribe punsubscribe quit reset",
+    "ALLOW_PAUSED": "client|pause client|unpause",
+    "DISCOVERY": (
+        "ping subscribe psubscribe unsubscribe punsubscribe client|setinfo client|setname "
+        "sentinel|get-master-addr-by-name sentinel|master sentinel|masters sentinel|replicas sentinel|slaves "
+        "sentinel|sentinels"
+    ),
+    "COUNTS_AS_WRITE": "pfcount publish spublish",
+    "READS_STORE": "cluster|countkeysinslot cluster|getkeysinslot hypercache.snapshot|open hypercache.snapshot|read",
+    "RUNS_IN_MULTI": "exec discard multi watch quit reset",
+    "NO_MULTI": "save",
+    "RUNS_TRANSACTION": "exec",
+    "IS_BATCH": "hypercache.batch",
+    "JOINS_BATCH": "select script|load",
+    "SELECTS_STORE": "select",
+    "SKIP_SLOWLOG": "exec auth",
+    "WAITS": "wait waitaof",
+    "SEES_QUEUES": "exists type hypercache.batch",
+    "MAY_PUBLISH": "spublish hypercache.batch",
+    "IGNORES_VALUE": (
+        "del exists expire expireat expiretime persist pexpire pexpireat pexpiretime pttl rename renamenx touch ttl type unlink"
+    ),
+    "USES_STRING_RANGE": "append bitfield bitfield_ro getbit getrange setbit setrange strlen substr",
+    "RESTORES_DUMP": "restore hypercache.restoreparts",
+}
+
+
+def plugin(name, **more):
+    return checked_command(command(name, -1, group="plug", **more)(lambda session, args: OK))
+
+
+@pytest.mark.parametrize("trait", [name for name in vars(traits) if name.isupper()])
+def test_trait_is_declared_by_exactly_its_commands(trait):
+    assert {entry.name for entry in COMMANDS if getattr(traits, trait) in entry.traits} == set(EXPECTED[trait].split())
+
+
+def test_only_the_shard_variant_of_publish_has_a_key():
+    assert {entry.name: entry.has_keys for entry in COMMANDS if entry.channels == "publish"} == {"publish": False, "spublish": True}
+
+
+def test_only_the_wrapper_of_scripts_is_an_internal_script_command():
+    assert [entry.name for entry in COMMANDS if entry.runs_script and entry.between_nodes] == ["hypercache.as"]
+
+
+def test_replacement_inherits_the_traits_of_its_name():
+    waitaof = plugin("waitaof", traits={traits.NO_MULTI})
+    client = container("client", "", [plugin("client|pause"), plugin("client|new")], group="plug")
+    table = built_in_commands().extended([waitaof, client, plugin("exec")])
+    assert table.named(b"waitaof").traits == {traits.WAITS, traits.NO_MULTI}
+    assert table.named(b"client|pause").traits == {traits.ALLOW_PAUSED}
+    assert not table.named(b"client|new").traits
+    assert table.named(b"exec").may_span
+    assert waitaof.traits == {traits.NO_MULTI}
+
+
+@pytest.mark.parametrize(
+    ("former", "trait"),
+    [
+        ("commands.server.transactions:NEVER_QUEUED", "RUNS_IN_MULTI"),
+        ("execution.batch:AT_PRIMARY", "JOINS_BATCH"),
+        ("execution.pause:MAY_REPLICATE", "COUNTS_AS_WRITE"),
+        ("pubsub.commands:ALLOWED", "ALLOW_SUBSCRIBED"),
+    ],
+)
+def test_released_sets_of_names_follow_the_traits(former, trait):
+    assert resolve_name(f"hypercache.resp.{former}") == set(EXPECTED[trait].split())
