@@ -1,9 +1,6 @@
 """The Redis protocol (RESP): request parsing, commands and reply encoding."""
 
-from functools import cache
-from importlib import import_module
-from typing import Final
-
+from hypercache.resp.built_in import built_in_commands
 from hypercache.resp.context import ServerContext
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.execution.engine_factory import engine_for
@@ -12,70 +9,3 @@ from hypercache.resp.session import Session
 from hypercache.resp.table import CommandTable
 
 __all__ = ["CommandTable", "Engine", "RequestParser", "ServerContext", "Session", "built_in_commands", "engine_for"]
-
-_COMMAND_MODULES: Final = (
-    "commands.server.connection",
-    "acl.commands",
-    "commands.server.client",
-    "stats.slowlog_monitor",
-    "commands.server.role",
-    "stats.latency",
-    "stats.hot_keys",
-    "commands.server.memory",
-    "commands.keys.migrate",
-    "commands.server.server",
-    "commands.keys.keys",
-    "commands.keys.keyspace",
-    "commands.keys.expiry",
-    "commands.keys.tags",
-    "commands.types.strings",
-    "commands.types.fill_leases",
-    "commands.types.hashes",
-    "commands.types.hash_expiry",
-    "commands.types.lists",
-    "commands.types.sets",
-    "commands.types.sorted_sets",
-    "commands.types.zset_algebra",
-    "commands.types.geo",
-    "commands.types.hyperloglog",
-    "commands.keys.dump",
-    "commands.keys.sort",
-    "commands.streams.entries",
-    "commands.streams.reads",
-    "commands.streams.groups",
-    "commands.streams.deletion",
-    "commands.streams.info",
-    "commands.types.bitmaps",
-    "commands.types.bitfield",
-    "commands.types.lcs",
-    "commands.server.transactions",
-    "lua.busy_primaries",
-    "lua.eval",
-    "lua.functions",
-    "execution.run_as",
-    "execution.batch",
-    "execution.remote_blocking",
-    "pubsub.commands",
-    "stats.tracing",
-    "commands.cluster.snapshot",
-    "commands.cluster.stores",
-    "commands.cluster.nodes",
-    "commands.cluster.continuity",
-    "commands.cluster.config",
-    "commands.cluster.report",
-    "commands.cluster.cluster",
-    "commands.cluster.sentinel",
-    "commands.cluster.wait",
-    "commands.server.save",
-)
-"""The modules that declare commands."""
-
-
-def built_in_commands() -> CommandTable:
-    """Return a new table of all built-in commands."""
-    return _declared().extended(())
-
-
-@cache
-def _declared() -> CommandTable:
-    return CommandTable.of(*(import_module(f"{__name__}.{name}") for name in _COMMAND_MODULES))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.core import COMPILED
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
+from hypercache.resp.built_in import built_in_commands
 from hypercache.resp.execution.call import explain
 from hypercache.resp.execution.engine import Engine
 
@@ -37,8 +38,6 @@ def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_
 @cache
 def _built_in_functions() -> dict[str, CommandFunction]:
     """Return the functions of the built-in commands by name."""
-    from hypercache.resp import built_in_commands
-
     return {name: entry.function for name, entry in built_in_commands().commands.items()}
 
 

@@ -16,6 +16,7 @@ from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_slot, joined, other_databases
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
+from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
@@ -106,8 +107,6 @@ class Scripting:
             self._warned = True
             self.warn(f"scripts run many times slower than they could: {runtime.slow_reason}")
         if runtime.core_runtime is not None and server.core is not None:
-            from hypercache.resp.execution.engine_factory import engine_for
-
             runtime.core_runtime.serve(engine_for(self._script_session(), server.table, RequestParser()))
             server.core.play((*self.scripts.finders, self._find_function))
         return runtime
