@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.stamps import joined
 from hypercache.config.sections import Settings, secret_names, setting_specs
@@ -18,16 +19,24 @@ from hypercache.resp import built_in_commands
 from hypercache.resp.metadata import traits
 from hypercache.resp.metadata.tips import tips_of
 from hypercache.roles.process.fd_limits import clients_that_fit
+from hypercache.roles.wiring.consensus import RaftWiring, control_plane_on_disk
 from hypercache.wire.tracing import span_id, trace_id
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    import random
+    from collections.abc import Callable, Iterator, Mapping
 
     from OpenSSL import SSL
 
+    from hypercache.changes.version_vectors import Resolver
+    from hypercache.cluster_state.state import ControlState
     from hypercache.config.sections import TLSSettings
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tls.context import Certificates
     from hypercache.persistence.disk import Disk
+    from hypercache.persistence.identity import Identity
+    from hypercache.roles.wiring.sharding import ShardingWiring
+    from hypercache.store import EvictionPolicy, Keyspace
     from hypercache.wire.extension import Trace
     from hypercache.wire.messages import QuorumRecord
 
@@ -93,3 +102,25 @@ def server_context(certificates: Certificates, settings: TLSSettings, section: s
 def stamp_of(record: QuorumRecord) -> int:
     """Return a record's stamp."""
     return joined(record.hlc, record.origin)
+
+
+class ConsensusWiring(RaftWiring):
+    """A `RaftWiring` whose log is in the data directory. ``callbacks`` are those of `control_plane_on_disk`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        identity: Identity,
+        keyspace: Keyspace,
+        sharding: ShardingWiring,
+        policies: Mapping[str, EvictionPolicy],
+        resolvers: Mapping[str, Resolver],
+        *,
+        reactor: IReactor,
+        rng: random.Random,
+        observed: Callable[[ControlState, ControlState], None],
+        **callbacks: Any,
+    ) -> None:
+        make = partial(control_plane_on_disk, settings, identity, data=sharding, reactor=reactor, rng=rng, **callbacks)
+        super().__init__(settings, sharding, policies, resolvers, reactor=reactor, rng=rng, wall=time.time, make_control=make)
+        self.observers.subscribe(observed)

@@ -132,7 +132,7 @@ def test_every_renamed_attribute_exists_and_hides_no_current_one():
             body = re.split(r"\n(?=[a-z@])", re.split(rf"\nclass {name}\b", source)[1])[0]
             assigned = assigned_names(owner)
             for former, current in attributes.items():
-                assert hasattr(owner, current) or current in {*assigned, *owner.__annotations__}, (name, current)
+                assert hasattr(owner, current) or current.split(".")[0] in {*assigned, *owner.__annotations__}, (name, current)
                 assert former not in assigned, (name, former)
                 assert not re.search(rf"^    (def )?{former}(\(|:| =)", body, re.MULTILINE), (name, former)
                 if type(vars(owner)[former]) is AttributeAlias:

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 from hypercache.cluster_state.apply import apply_configuration, apply_encoded
 from hypercache.cluster_state.commands import encode_outcome
 from hypercache.cluster_state.state import ControlState, decode_state, encode_state
+from hypercache.listeners import Listeners
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    pass
 
 
 class ControlMachine:
@@ -20,7 +21,7 @@ class ControlMachine:
     def __init__(self, state: ControlState | None = None) -> None:
         self.state = state or ControlState()
         # Called with the old and the new state after each change.
-        self.changed: Callable[[ControlState, ControlState], None] = lambda *_: None
+        self.changed: Listeners[[ControlState, ControlState]] = Listeners()
         self._forgotten: list[int] = []
 
     def apply(self, index: int, when_ms: int, command: bytes) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import wraps
 from importlib import import_module
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.former_names.attributes import ATTRIBUTES
@@ -26,15 +27,16 @@ class MethodAlias:
         self._keywords = keywords
 
     def __get__(self, instance: object, owner: type) -> Any:
-        found = getattr(owner, self._current, self) if instance is None else getattr(instance, self._current)
+        found = getattr(owner, self._current, self) if instance is None else attrgetter(self._current)(instance)
         return _accepting(found, self._keywords)
 
 
 class AttributeAlias(MethodAlias):
-    """The former name of an attribute."""
+    """The former name of an attribute. The current name is dotted if the attribute has moved into another object."""
 
     def __set__(self, instance: object, value: object) -> None:
-        setattr(instance, self._current, value)
+        path, _, name = self._current.rpartition(".")
+        setattr(attrgetter(path)(instance) if path else instance, name, value)
 
 
 def add_aliases(module: ModuleType) -> None:

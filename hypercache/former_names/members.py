@@ -294,7 +294,7 @@ RENAMED: Final = {
     "roles.settings.validation": {"faults_of": "validation_errors"},
     "roles.wiring.client_port": {"let_replies_out": "close_clients_gracefully", "make_door": "make_client_factory"},
     "roles.wiring.cluster_port": {"Peering": "ClusterPort"},
-    "roles.wiring.consensus": {"Agreement": "ConsensusWiring"},
+    "roles.wiring.consensus": {"Agreement": "former_helpers:ConsensusWiring", "ConsensusWiring": "former_helpers:ConsensusWiring"},
     "roles.wiring.proxy": {"Proxying": "ProxyWiring"},
     "roles.wiring.sharding": {"Sharing": "ShardingWiring"},
     "roles.wiring.stats": {

@@ -15,6 +15,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
 from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS, REST_TICK_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
 from hypercache.raft import EntryType, Raft, Ready
@@ -78,7 +79,7 @@ class Consensus:
         failed: Callable[[BaseException], None],
     ) -> None:
         self.raft = raft
-        self.changed: Callable[[], None] = lambda: None  # called when the leader, term or configuration changes
+        self.changed: Listeners[[]] = Listeners()  # called when the leader, term or configuration changes
         self.stopped = True
         # Counts of elections won and of durable log writes.
         self.leaderships = self.writes = 0

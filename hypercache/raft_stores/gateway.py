@@ -118,7 +118,7 @@ class Gateway:
         self.contention = Contention(clock)
         stores.batch_applied = self.contention.batch_applied
         self._reservations = Reservations(clock)
-        stores.reservation_applied = self._reservations.applied
+        stores.reservation_applied.subscribe(self._reservations.applied)
         stores.open(lambda number: _StoreLog(self, number))
 
     def write(

@@ -12,6 +12,7 @@ from hypercache.cluster_state.entries import EntryKind, has_import_mode, split_e
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
+from hypercache.listeners import Listeners
 from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.snapshot_chunks import frame, frames
 from hypercache.raft_stores.stores import LoadedStores, RaftStores
@@ -41,6 +42,7 @@ class ClusterMachine:
         wall: Callable[[], float],
         rng: random.Random,
         is_importing: Callable[[], bool] = bool,
+        read_sets: ReadSetCheck | None = None,
     ) -> None:
         self.control = control
         self.stores = stores
@@ -48,12 +50,12 @@ class ClusterMachine:
         # entry; snapshots do not record it.
         self.applying_index = self.control_index = 0
         # Called with the old and the new cluster state after each change.
-        self.on_control: Callable[[ControlState, ControlState], None] = lambda *_: None
-        self.read_sets = ReadSetCheck(lambda *_: None)  # replaced by one that has access to the log
+        self.on_control: Listeners[[ControlState, ControlState]] = Listeners()
+        self.read_sets = read_sets or ReadSetCheck(lambda *_: None)  # the default has no access to the log
         self._wall = wall
         self._rng = rng
         self._is_importing = is_importing
-        control.changed = self._changed
+        control.changed.subscribe(self._changed)
         stores.define(control.state.stores)
 
     def prepare(self, data: bytes) -> bytes:

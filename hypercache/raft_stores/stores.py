@@ -18,6 +18,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state.state import Level, StoreDefinition
 from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.limits import RAFT_SNAPSHOT_PIECE_BYTES
+from hypercache.listeners import Listeners
 from hypercache.raft_stores.applier import Applier
 from hypercache.raft_stores.batches import CURRENT_RULES, decode_batch, encode_answer
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames
@@ -73,16 +74,17 @@ class RaftStores:
         policies: Mapping[str, EvictionPolicy] | None = None,
         report_failure: Callable[[str, Exception], None] = lambda _, failure: None,
         touched: Callable[[], None] = lambda: None,
+        events: Callable[[], Events | None] = lambda: None,
     ) -> None:
         self.stores: dict[str, Store] = {}  # by name; `Keyspace.logged` is the same object
         self.now_ms = 0  # log time, Unix milliseconds
         self.applied_index = 0  # index of the last applied entry; too low from the installation of a snapshot to the next entry
         # Returns the receiver of keyspace events, or None. Only one member publishes them.
-        self.events: Callable[[], Events | None] = lambda: None
+        self.events = events
         self.touched = touched  # called when entries may have changed keys that clients have read here
         # Called for each batch of commands with the store's number, the batch's keys, its proposer, and whether its marks held.
         self.batch_applied: Callable[[int, list[bytes], int, bool], None] = lambda *_: None
-        self.reservation_applied: Callable[[list[bytes]], None] = lambda _: None  # called with each command for store 0
+        self.reservation_applied: Listeners[[list[bytes]]] = Listeners()  # called with each command for store 0
         self._by_number: dict[int, Store] = {}
         self._importing = False
         self._policies = built_in_policies() if policies is None else policies

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.limits import VNODES_COUNT
+from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    pass
 
 
 class FullMesh:
@@ -20,7 +21,7 @@ class FullMesh:
     """
 
     def __init__(self, own_id: int) -> None:
-        self.changed: list[Callable[[View, View], object]] = []
+        self.changed: Listeners[[View, View]] = Listeners()
         self._nodes = {own_id}
         self._own_id = own_id
         self.view = self._build_view()
@@ -30,8 +31,7 @@ class FullMesh:
         if node_id not in self._nodes:
             self._nodes.add(node_id)
             before, self.view = self.view, self._build_view()
-            for callback in self.changed:
-                callback(before, self.view)
+            self.changed(before, self.view)
 
     @property
     def committed(self) -> View:

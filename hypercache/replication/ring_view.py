@@ -9,6 +9,7 @@ from hypercache.cluster_state.plans import target_layout_of, target_of
 from hypercache.cluster_state.sharding import anchor_slot, is_async, tolerates_partitions
 from hypercache.cluster_state.state import Layout
 from hypercache.limits import VNODES_COUNT
+from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View, changed_slots
 from hypercache.slots import SLOTS, slots_in
 
@@ -50,9 +51,9 @@ class RingView:
         self.view = self.committed = View(_EMPTY_TABLE, own_id, ())
         self.suspects: frozenset[int] = frozenset()
         self.refusing = False  # whether `view` has no live nodes, because this node is cut off from the majority and must not serve
-        self.changed: list[Subscriber] = []  # called with the old and the new `view`, after both views were updated
+        self.changed: Listeners[[View, View]] = Listeners()  # called with the old and the new `view`, after both views were updated
         # Called in the same way for `committed`, and before ``changed``.
-        self.committed_changed: list[Subscriber] = []
+        self.committed_changed: Listeners[[View, View]] = Listeners()
         self._numbers = array("Q", bytes(8 * SLOTS))
         # Changes not yet reflected in `_numbers`, which is updated lazily because it is rarely read.
         self._unnumbered: list[tuple[View, View]] = []
@@ -247,9 +248,7 @@ class RingView:
                 stores=self._store_views(placements, self._unsuspected, committed.version, old_view),
             )
         if committed is not old_committed:
-            for callback in self.committed_changed:
-                callback(old_committed, committed)
+            self.committed_changed(old_committed, committed)
         if self.view is not old_view:
             view = self.view
-            for callback in self.changed:
-                callback(old_view, view)
+            self.changed(old_view, view)

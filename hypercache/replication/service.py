@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
+from hypercache.cluster_state.state import ControlState
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
@@ -19,7 +20,7 @@ from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
-from hypercache.replication.sync.recorded_failovers import RecordedFailovers
+from hypercache.replication.sync.recorded_failovers import LocalLog, RecordedFailovers
 from hypercache.replication.sync.repair import Repair
 from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.wire.messages import RecordsTaken
@@ -43,6 +44,7 @@ class Replication:
         max_frame: the largest payload to send, in bytes.
         ring: the slot assignment; None without a control plane, where every node holds all slots.
         tracer: tracks which changes are traced; None if tracing is off.
+        boot, state, log: see `RecordedFailovers`.
 
     Attributes:
         changes: dispatches the stores' changes.
@@ -70,6 +72,10 @@ class Replication:
         tracer: Tracer | None = None,
         boot_of: Callable[[int], int | None] = lambda _: None,
         merges_partitions: bool = True,
+        changes: Changes | None = None,
+        boot: int = 0,
+        state: Callable[[], ControlState] = ControlState,
+        log: LocalLog | None = None,
     ) -> None:
         def make_feed(extended: bool) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
@@ -81,7 +87,7 @@ class Replication:
         self._keyspace = keyspace
         self._clock = clock
         full_mesh = FullMesh(own_id)
-        self.changes = Changes(keyspace, clock)
+        self.changes = changes or Changes(keyspace, clock)
         self.replicator = RingReplicator(
             keyspace,
             self.changes,
@@ -94,13 +100,13 @@ class Replication:
             tracer=tracer,
         )
         if ring is None:
-            self.replicator.met = full_mesh.met
+            self.replicator.met.subscribe(full_mesh.met)
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
         self.inbound = InboundStreams()
         self.replicator.unlinked.append(self.inbound.link_lost)
         # It must see each ring change before the handovers do.
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
-        self.recorded_failovers = RecordedFailovers(own_id, self.failover, clock=clock)
+        self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
         self.anti_entropy.holds_back = self.recorded_failovers.holds_back
         self.groups = SyncGroups(
             self.replicator.ring, self.anti_entropy, self.failover, clock=clock, has_failed=self.recorded_failovers.has_failed

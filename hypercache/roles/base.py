@@ -15,10 +15,12 @@ from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
 from hypercache.persistence.identity import Identity
+from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader import load_plugins
 from hypercache.plugin_loader.containment import contained
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.roles.process.fd_limits import fit_to_fd_limit
+from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.ports import Ports
@@ -26,6 +28,8 @@ from hypercache.store import built_in_policies
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.config import Settings
@@ -43,7 +47,7 @@ def default_name(role: str, node_id: int) -> str:
 
 
 class RoleContext:
-    """The ports, plug-ins, identity, name and tracer of a process. Raises ConfigurationError for unusable settings."""
+    """The `hypercache.roles.environment.Environment` of a process. Raises ConfigurationError for unusable settings."""
 
     def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: IReactor) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
@@ -52,6 +56,8 @@ class RoleContext:
         self.settings = settings = fit_to_fd_limit(settings)
         # The epoll wrapper makes client sockets cheaper.
         self.reactor = reactor = epoll_reactor(reactor)
+        self.script_clock: IReactorTime = reactor
+        self.wall, self.timer = time.time, time.perf_counter
         self.ports = Ports(settings, sections, reactor)
         self.stopwatch = Stopwatch(reactor)
         self.plugins = self.stopwatch.over(contained(load_plugins(settings.plugins), reactor))
@@ -60,6 +66,7 @@ class RoleContext:
         node = settings.node
         # Loading the identity locks the data directory.
         self.identity = Identity(Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id)
+        self.overrides_file = OverridesFile(Path(node.data_dir))
         self.role = role
         node_id = self.identity.node_id
         self.name = node.name or default_name(role, node_id)
@@ -81,6 +88,14 @@ class RoleContext:
             has_busy_connections=True,
             **parts,
         )
+
+    def block(self, seconds: float) -> None:
+        """Sleep in the reactor's thread."""
+        time.sleep(seconds)
+
+    def command_failed(self, command: str, error: Exception) -> None:
+        """Log an unexpected exception of a command."""
+        report_failure(command, error)
 
     def status(self, observer: ClusterObserver, cluster_port: ClusterPort) -> dict[str, Any] | None:
         """Return the cluster status as JSON data, for a role outside the Raft group; None until it has the cluster state."""

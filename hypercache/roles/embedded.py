@@ -100,7 +100,7 @@ class Node(Commands):
             raise ConfigurationError("\n".join(errors))
         use_monotonic_clock(self._reactor)
         self._service = service = NodeService(reading.settings, self._reactor)
-        service.on_removed = self.stop
+        service.on_removed.subscribe(self.stop)
         service.startService()
         try:
             await service.started

@@ -6,17 +6,13 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import ensureDeferred, inlineCallbacks
-from twisted.logger import Logger
-
-from hypercache.admin.http import admin_site
 from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.addresses import parse_address
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
+from hypercache.roles.ordered_services import Step
 from hypercache.roles.role import PORT_SECTIONS, Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
@@ -35,12 +31,12 @@ from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Iterator
+
+    from twisted.application.service import Service
 
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
-
-_log = Logger()
 
 
 class ProxyService(Role):
@@ -99,42 +95,27 @@ class ProxyService(Role):
 
         self._tick_task = PeriodicTask(self._tick, reactor)
 
-    # Start
+    def _services(self) -> Iterator[Service]:
+        ports, port = self.ports, self.cluster_port
+        yield Step("tracer", stop=self._context.tracer.stop)
+        # The ports open first, because the proxy advertises their addresses.
+        yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
+        yield Step("client port", partial(ports.listen, "resp", self.clients))
+        yield Step("membership", lambda: port.join(ports.host_of("cluster"), ports.client_address()), port.leave)
+        yield Step("data path", stop=self.data_path.stop)
+        yield Step("maintenance", partial(self._tick_task.start, EXPIRY_TICK_SECONDS, now=False), self._tick_task.stop)
+        yield Step("memory baseline", self.process.begin)
+        yield Step("drain", stop=self._close_clients)
 
-    async def _start(self) -> None:
-        log_plugins(self._context.plugins)
-        await self.ports.listen("admin", admin_site(self.admin))
-        # Open the cluster port first, because the proxy advertises its address.
-        await self.ports.listen("cluster", self.cluster_port.port_factory)
-        await self.ports.listen("resp", self.clients)
-        self.cluster_port.join(self.ports.host_of("cluster"), self.ports.client_address())
-        self._tick_task.start(EXPIRY_TICK_SECONDS, now=False)
-        self.process.begin()
-
-    # Stop
-
-    @inlineCallbacks
-    def stopService(self) -> Generator[Any, Any, None]:
-        """Drain the clients, then leave the cluster."""
-        self._begin_stop()
-        yield ensureDeferred(self.ports.close("resp"))
-        yield ensureDeferred(close_clients_gracefully(self.clients, self._reactor))
-        self.data_path.stop()
-        yield self.cluster_port.leave()
-        yield ensureDeferred(self.ports.close("cluster", "admin"))
-        yield self._context.tracer.stop()
-        self._tick_task.stop()
-        self.identity.close()
-        _log.info("HyperCache proxy {name} stopped", name=self._context.name)
-        yield super().stopService()
+    async def _close_clients(self) -> None:
+        await self.ports.close("resp")
+        await close_clients_gracefully(self.clients, self._reactor)
 
     def _tick(self) -> None:
         """Advance the keyspace clock and sample the rates."""
         self.keyspace.advance(int(time.time() * 1000))
         self.clients.sample_rates()
         self.admin_port.history.sample()
-
-    # Statistics
 
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""

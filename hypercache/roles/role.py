@@ -1,20 +1,25 @@
-"""Base class of the role services: start-up, readiness and reloading."""
+"""Base class of the role services: start, stop, readiness and reloading."""
 
 from __future__ import annotations
 
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from hypercache.admin.http import admin_site
 from hypercache.limits import READY_ALONE_SECONDS, READY_NO_LEADER_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.net.reactor.epoll import EpollReactor
+from hypercache.plugin_loader import log_plugins
+from hypercache.roles.ordered_services import OrderedServices, Step
 from hypercache.roles.process.readiness import ReadinessWait
 from hypercache.roles.settings.reload import apply_settings
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from hypercache.admin.http import AdminResource
     from hypercache.config import Settings
@@ -46,7 +51,7 @@ class Role(Service):
         self._reactor = context.reactor
         self.ports = context.ports
         self.identity = context.identity
-        self.on_removed: Callable[[], object] = lambda: None  # called after removal from the cluster; the owner must stop the role
+        self.on_removed: Listeners[[]] = Listeners()  # called after removal from the cluster; the owner must stop the role
         self.on_failure: Callable[[], object] = self._request_stop  # called when its event loop has failed and its ports are closed
 
     def startService(self) -> None:
@@ -57,12 +62,33 @@ class Role(Service):
         self.admin.waits_for = "the rest of its start"
         self._readiness = ReadinessWait(self.admin.not_ready_reason, self._ready_timeout, self._reactor)
         self.ready = self._readiness.done.addCallback(lambda _: self._log_ready())
-        self.started = ensureDeferred(self._start())
+        log_plugins(self._context.plugins)
+        self.started = self.services.startService()
         self.started.addCallback(self._has_started)
 
-    async def _start(self) -> None:
-        """Open the ports, then join."""
+    def stopService(self) -> Deferred[None]:
+        """Stop the role gracefully."""
+        self._begin_stop()
+        return self.services.stopService().addCallback(self._has_stopped)
+
+    @cached_property
+    def services(self) -> OrderedServices:
+        """The tree of the role's services."""
+        return OrderedServices(
+            self._context.role,
+            Step("data directory", stop=self.identity.close),
+            Step("admin port", lambda: self.ports.listen("admin", admin_site(self.admin)), partial(self.ports.close, "admin")),
+            *self._services(),
+        )
+
+    def _services(self) -> Iterator[Service]:
+        """Yield the role's own services in the order in which they start."""
         raise NotImplementedError
+
+    def _has_stopped(self, _: None) -> None:
+        role = self._context.role
+        _log.info("HyperCache {role} {name} stopped", role="storage node" if role == "storage" else role, name=self._context.name)
+        super().stopService()
 
     def _has_started(self, _: None) -> None:
         self.admin.waits_for = ""

@@ -7,18 +7,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, ensureDeferred, inlineCallbacks
+from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 
-from hypercache.admin.http import admin_site
 from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
+from hypercache.roles.ordered_services import Step
 from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
@@ -33,7 +32,9 @@ from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Iterator
+
+    from twisted.application.service import Service
 
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
@@ -92,16 +93,19 @@ class StorageService(Role):
         self._maintenance = Outage(_log, reactor, "backend maintenance is failing", "backend maintenance has resumed")
         self._collect_task = PeriodicTask(self._collect, reactor)
 
-    # Start
+    def _services(self) -> Iterator[Service]:
+        ports, port = self.ports, self.cluster_port
+        yield Step("tracer", stop=self._context.tracer.stop)
+        yield Step("backend", self._open_backend, lambda: self._within_drain_time(self.backend.close()))
+        yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
+        yield Step("membership", lambda: port.join(ports.host_of("cluster"), ""), port.leave)
+        yield Step("accepted writes", stop=lambda: self._within_drain_time(self.writes.flush()))
+        yield Step("maintenance", partial(self._collect_task.start, STORAGE_COLLECT_SECONDS, now=False), self._collect_task.stop)
 
-    async def _start(self) -> None:
-        log_plugins(self._context.plugins)
-        self.admin.waits_for = "the backend"
-        await self.ports.listen("admin", admin_site(self.admin))
-        await self._open_backend()
-        await self.ports.listen("cluster", self.cluster_port.port_factory)
-        self.cluster_port.join(self.ports.host_of("cluster"), "")
-        self._collect_task.start(STORAGE_COLLECT_SECONDS, now=False)
+    def _within_drain_time(self, done: Deferred[Any]) -> Deferred[Any]:
+        return done.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
+
+    # Start
 
     def _log_ready(self) -> None:
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in ("cluster", "admin"))
@@ -114,6 +118,7 @@ class StorageService(Role):
 
     async def _open_backend(self) -> None:
         """Open the backend, retrying while its server is unavailable."""
+        self.admin.waits_for = "the backend"
         is_open = False
         while True:
             try:
@@ -149,27 +154,6 @@ class StorageService(Role):
         )
         self.writes.strings_only = True
         self.cluster_port.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS | Capability.FIELD_OPTIONS)
-
-    # Stop
-
-    @inlineCallbacks
-    def stopService(self) -> Generator[Any, Any, None]:
-        """Flush accepted writes, leave the cluster and close the backend."""
-        self._begin_stop()
-        self._collect_task.stop()
-        flushed = self.writes.flush()
-        flushed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
-        yield flushed
-        yield self.cluster_port.leave()
-        yield ensureDeferred(self.ports.close("cluster"))
-        closed: Deferred[Any] = self.backend.close()
-        closed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
-        yield closed
-        yield self._context.tracer.stop()
-        yield ensureDeferred(self.ports.close("admin"))
-        self.identity.close()
-        _log.info("HyperCache storage node {name} stopped", name=self._context.name)
-        yield super().stopService()
 
     # Running
 

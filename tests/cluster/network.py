@@ -25,6 +25,7 @@ from hypercache.cluster_state.commands import decode_outcome, proposal
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.config import ReplicationSettings, load_settings
 from hypercache.errors import HyperCacheError
+from hypercache.listeners import Listeners
 from hypercache.net.auth.none import NoAuthProvider
 from hypercache.net.heartbeat_handler import HeartbeatHandler
 from hypercache.net.metrics import MessageMetrics
@@ -296,7 +297,7 @@ class OwnRing:
 
     def __init__(self, own_id: int) -> None:
         self.view = View(SlotTable.of((), 1), own_id, ())
-        self.changed: list[Callable[[View, View], None]] = []
+        self.changed = Listeners()
 
     @property
     def committed(self) -> View:

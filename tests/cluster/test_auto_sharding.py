@@ -98,7 +98,7 @@ def test_the_first_script_unshards_the_store_and_is_logged(log_lines: list[str])
     assert sorted(client.replies[0] for client in clients) == [1, 2, 3]
     assert (use_of(cluster), cluster.state.layout.unsharded) == (Use.SCRIPT, ("default",))
     assert [line for line in log_lines if "needs one primary" in line] == [
-        "store default needs one primary: client ?:0 sent EVAL, which may access any key"
+        "store default needs one primary: client 192.168.1.1:54321 sent EVAL, which may access any key"
     ]
 
 

@@ -112,7 +112,7 @@ def test_a_store_name_selects_its_own_primary(cluster):
     primaries = {name: view.of(name).primaries[0] for name in names}
     assert len(set(primaries.values())) > 1
     listed = {each["name"]: cluster.numbers[each["ip"], each["port"]] for each in cluster.reply(2, "SENTINEL", "masters")}
-    assert listed == {"default": cluster.named(2), **primaries}
+    assert listed == {"default": cluster.named(2), "mymaster": cluster.named(2), **primaries}
     other = next(name for name in names if primaries[name] != listed["default"])
     cluster.node(1).keyspace.map_databases({0: other}, lambda name: None)
     assert cluster.named(1) == primaries[other]
@@ -280,7 +280,7 @@ def test_events_name_only_the_most_recent_aliases(cluster):
     for name in (*names, "two words"):
         client.run("SENTINEL", "master", name)
     client.run("SENTINEL", "failover", "default")
-    assert {message.split()[0] for message in subscriber.messages} == {"default", *names[1:]}
+    assert {message.split()[0] for message in subscriber.messages} == {"default", "mymaster", *names[1:]}
 
 
 def reported_roles(client):

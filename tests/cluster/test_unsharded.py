@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from hypercache.cluster_state.commands import SetAnchor, proposal
+from hypercache.cluster_state.failovers import in_sync
 from hypercache.limits import STALL_CONFIRM_SECONDS
 from hypercache.slots import SLOTS, slot_of
 
@@ -203,7 +204,7 @@ def test_a_switch_survives_the_death_of_each_node_in_each_phase(mode: str, phase
     cluster.until(lambda: not cluster.state.members[victim].is_alive, step=0.1)
     assert cluster.is_filled(cluster.running()[0])
     cluster.world.hosts[victim].start()
-    cluster.until(lambda: cluster.state.layout != before and cluster.state.members[victim].may_be_primary, step=0.1)
+    cluster.until(lambda: cluster.state.layout != before and len(in_sync(cluster.state)) == size, step=0.1)
     cluster.run(0.3)
     assert len(cluster.serving()) == (1 if mode == "off" else size)
     assert cluster.is_filled(victim)

@@ -14,7 +14,6 @@ from hypercache.resp.replies import OK, bulk
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.store import replica
-from hypercache.testing.cluster import node as simulated_node
 from hypercache.values import ValueType, encoded, register, registry
 from tests.persistence.stores.durable_node import DurableClient, DurableNode
 from tests.resp.exchange import EngineClient, request
@@ -71,7 +70,7 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> set[str]:
         monkeypatch.setitem(table, key, None)  # type: ignore[misc]
         del table[key]  # type: ignore[arg-type]
     register(ValueType("note", CODE, Note, *map(faulty, FUNCTIONS, (bytes, Note, Note, len, lambda _: "raw"))))  # type: ignore[arg-type]
-    monkeypatch.setattr(simulated_node, "_TABLE", TABLE)
+    monkeypatch.setattr("hypercache.roles.wiring.client_port.built_in_commands", lambda: TABLE)
     return names
 
 

@@ -19,7 +19,7 @@ from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.store import Keyspace
 from tests.persistence.raft_disk import entry, ready
 from tests.persistence.stores.nodes import Jobs, StoreNode
-from tests.roles.consensus import Started
+from tests.roles.opened_node import OpenedNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,7 +92,7 @@ def test_deliberately_removed_files_are_not_reported_missing_later(tmp_path: Pat
 
 def begun(directory: Path, *, clustered: bool = False) -> Any:
     """Found a cluster, and return the node id and the cluster id."""
-    node = Started(directory)
+    node = OpenedNode(directory)
     if clustered:
         node.identity.record_clustered()
     node.stop()
@@ -110,11 +110,11 @@ def test_missing_raft_files_are_refused_by_name(tmp_path: Path, gone: str, clust
         path.unlink()
     if clustered and gone == "raft":
         with pytest.raises(ConfigurationError, match="its log is gone; give --join"):
-            Started(tmp_path)
+            OpenedNode(tmp_path)
         return
     advice = "let it rejoin" if clustered else f"remove {tmp_path}/raft.json"
     with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; restore .*{advice}"):
-        Started(tmp_path)
+        OpenedNode(tmp_path)
 
 
 def test_single_node_starts_without_missing_files_after_raft_json_is_removed(tmp_path: Path, log_lines: list[str]) -> None:
@@ -135,7 +135,7 @@ def test_single_node_starts_without_missing_files_after_raft_json_is_removed(tmp
 def test_member_that_lost_its_log_rejoins_and_logs_it(tmp_path: Path, log_lines: list[str]) -> None:
     begun(tmp_path, clustered=True)
     shutil.rmtree(tmp_path / "raft")
-    node = Started(tmp_path, "cluster.join=127.0.0.1:1")
+    node = OpenedNode(tmp_path, "cluster.join=127.0.0.1:1")
     assert (node.identity.cluster_id, node.identity.expected_cluster != 0) == (0, True)
     assert [line for line in log_lines if f"{tmp_path}/raft is empty" in line]
     node.stop()

@@ -72,7 +72,7 @@ class AutoSharding:
         # The uses that this node is getting recorded, and those that it has given up on, with the time of the next attempt.
         self._requested: set[tuple[str, Use]] = set()
         self._failed_until: dict[tuple[str, Use], float] = {}
-        ring.changed.append(self._ring_changed)
+        ring.changed.subscribe(self._ring_changed)
 
     def records(self, session: Session, store: StoreLike) -> bool:
         """Return True if this node serves all of a store and must report the first access to several slots."""

@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from hypercache.limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS, SUSPICION_PAUSE_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.messages import Barrier, BarrierPassed
@@ -54,7 +55,7 @@ class ClusterBarrier:
     """
 
     def __init__(self, clock: IReactorTime, heartbeat: float, catch_up: CatchUp = lambda _, done: done()) -> None:
-        self.before_round: Callable[[], None] = lambda: None  # sends the messages that the round must cover
+        self.before_round: Listeners[[]] = Listeners()  # sends the messages that the round must cover
         # Takes another member's request, and calls the callback once this member has done what it demands.
         self._catch_up = catch_up
         self._clock = clock

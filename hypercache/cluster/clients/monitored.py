@@ -57,7 +57,7 @@ class MonitoredCluster:
         self._waiters = StateWaiters(lambda: control.state, clock)
         self._checked: tuple[object, ...] = ()
         # The ring changes before the rest of the cluster state is applied.
-        ring.changed.append(lambda old, new: clock.callLater(0, self.check))
+        ring.changed.subscribe(lambda old, new: clock.callLater(0, self.check))
 
     def check(self) -> None:
         """Report a change of the ring, the cluster state or the reachable nodes. Call it often."""

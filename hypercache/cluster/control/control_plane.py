@@ -105,7 +105,7 @@ class ControlPlane:
         self._manifest = manifest
         self._storage: RaftStorage | None = None
         self._recovered: Recovered | None = None
-        self._machine = machine
+        self.machine = machine
         self._clock = clock
         self._rng = rng
         self._failed = failed
@@ -188,12 +188,12 @@ class ControlPlane:
         if self._identity.cluster_id:
             self._start_group()
         else:
-            membership.adopted = self._start_group
+            membership.adopted.subscribe(self._start_group)
         if not self.founding_decided.called:
             seconds, cluster = founding_wait(self._settings, self._identity), self._identity.expected_cluster
             _log.info("founding cluster {id} in {seconds:g} s unless one of its members connects", id=cluster, seconds=seconds)
             self._founding = self._clock.callLater(seconds, self.found)
-            membership.found_member = self._end_founding_wait
+            membership.found_member.subscribe(self._end_founding_wait)
 
     def found(self) -> None:
         """Found the cluster now. Call after `attach`, and only if the node has no cluster."""
@@ -265,7 +265,7 @@ class ControlPlane:
             is_drained=lambda: self._drained,
             suspects_changed=self._suspects_changed,
         )
-        consensus.changed = self._changed
+        consensus.changed.subscribe(self._changed)
         membership.authority = self.admission
         consensus.start()
         if self.is_only_member:
@@ -292,7 +292,7 @@ class ControlPlane:
             storage=storage,
             journal=self._journals[0],
             snapshot_journal=self._journals[1],
-            machine=self._machine,
+            machine=self.machine,
             transport=self._links,
             clock=self._clock,
             limits=ConsensusLimits(
@@ -311,7 +311,7 @@ class ControlPlane:
     @property
     def state(self) -> ControlState:
         """The cluster state that this node has applied."""
-        return self._machine.control.state
+        return self.machine.control.state
 
     @property
     def identity(self) -> Identity:
@@ -346,14 +346,14 @@ class ControlPlane:
     @property
     def control_index(self) -> int:
         """The index of the last applied control plane entry."""
-        return self._machine.control_index
+        return self.machine.control_index
 
     @property
     def last_control_index(self) -> int:
         """The index of the last control plane entry in this node's log, committed or not."""
         if self.consensus is None:
             return 0
-        return last_control_index(self.consensus.raft.log, self.applied, self._machine.control_index)
+        return last_control_index(self.consensus.raft.log, self.applied, self.machine.control_index)
 
     def transfer(self, target: int) -> None:
         """Transfer leadership to another voter (`Consensus.transfer`).

@@ -20,11 +20,12 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.feature_level import cluster_level
 from hypercache.cluster_state.state import ControlState
+from hypercache.listeners import Listeners
 from hypercache.releases import describe_level
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
 _log = Logger()
 
@@ -95,7 +96,7 @@ class FeatureGate:
     def __init__(self, own_id: int, *, level: int = 0, hold: int = 0) -> None:
         self._unsupported_in = partial(unsupported_features, own_id=own_id, level=level, hold=hold)
         self.unsupported: Mapping[str, str] = self._unsupported_in(ControlState())
-        self.changed: Callable[[Mapping[str, str]], None] = lambda _: None
+        self.changed: Listeners[[Mapping[str, str]]] = Listeners()
 
     def update(self, state: ControlState) -> None:
         """Apply a new cluster state."""

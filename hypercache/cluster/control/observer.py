@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from hypercache.cluster.nodes.members import is_intact_member
 from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, decode_state
 from hypercache.errors import MalformedMessageError
+from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.wire import Status
 from hypercache.wire.messages import ClusterState, NodeJoinRequest, NodeJoinResponse
@@ -34,7 +35,7 @@ class ClusterObserver:
     def __init__(self, identity: Identity, left: Callable[[], None] = lambda: None) -> None:
         self.state = ControlState()  # the latest state received; empty at first
         # Called with the old and the new state after each change.
-        self.applied: Callable[[ControlState, ControlState], None] = lambda *_: None
+        self.applied: Listeners[[ControlState, ControlState]] = Listeners()
         self._left = left  # called when this node is removed from the cluster
         self._identity = identity
         self._membership: Membership | None = None

@@ -77,8 +77,8 @@ class ReplyFence:
         # The replies for the next confirmation: when their commands began, and the callback.
         self._waiting: list[tuple[float, Callable[[bool], None]]] = []
         self._task: Deferred[None] | None = None
-        ring.committed_changed.append(self._committed_changed)
-        ring.changed.append(self._view_changed)
+        ring.committed_changed.subscribe(self._committed_changed)
+        ring.changed.subscribe(self._view_changed)
 
     @property
     def is_confirming(self) -> bool:

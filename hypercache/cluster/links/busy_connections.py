@@ -30,6 +30,7 @@ from hypercache.limits import (
     REST_TICK_SECONDS,
     STALL_SECONDS,
 )
+from hypercache.listeners import Listeners
 from hypercache.net.peers.busy_sender import busy_sender
 from hypercache.net.reactor.direct_send import socket_under
 from hypercache.net.reactor.idle import idle_detector_of
@@ -78,23 +79,28 @@ class BusyConnections:
 
     def __init__(self, *, clock: IReactorTime, timeout: float, links: Callable[[], list[PeerLink]]) -> None:
         self.is_working: Callable[[], bool] = bool
-        self.on_busy: Callable[[int], None] = lambda _: None
+        self.on_busy: Listeners[[int]] = Listeners()
         self._clock = clock
         self._timeout = timeout
         self._links = links
         self._dialer: Dialer | None = None
         self._connections: dict[PeerLink, _Connection] = {}  # by the link that they belong to
         self._link_of: dict[PeerLink, PeerLink] = {}  # the reverse
+        self._reports = False
         self._sender: Any = None
         self._thread: threading.Thread | None = None
         self._idle_detector = idle_detector_of(clock)
         self._ticks = PeriodicTask(self._tick, clock, rests=True)
         self._ticked_at = self._reported_at = self._received_at = -inf
 
-    def start(self, dialer: Dialer, *, reports: bool) -> None:
-        """Open a busy connection for each link that is dialled from now on. Only a node that ``reports`` needs the thread."""
+    def start(self, dialer: Dialer | None, *, reports: bool) -> None:
+        """Open a busy connection for each link that is dialled from now on. Only a node that ``reports`` needs the thread.
+
+        Without a ``dialer`` there are no such connections, and the node reports only on its links.
+        """
         self._dialer = dialer
-        if reports and self._timeout:
+        self._reports = reports and bool(self._timeout)
+        if self._reports and dialer is not None:
             self._sender = busy_sender(BUSY_INTERVAL_SECONDS)
             self._thread = threading.Thread(target=self._sender.run, name="hypercache-busy", daemon=True)
             self._thread.start()
@@ -136,11 +142,10 @@ class BusyConnections:
             for link in self._links():
                 link.postpone_timeouts(now)
         self._ticked_at = now
-        if self._sender is None:
-            return
-        self.refill()
-        self._sender.arm((REST_TICK_SECONDS if self._idle_detector.is_on else EXPIRY_TICK_SECONDS) + BUSY_INTERVAL_SECONDS)
-        if now >= self._reported_at + BUSY_INTERVAL_SECONDS and self.is_working():
+        if self._sender is not None:
+            self.refill()
+            self._sender.arm((REST_TICK_SECONDS if self._idle_detector.is_on else EXPIRY_TICK_SECONDS) + BUSY_INTERVAL_SECONDS)
+        if self._reports and now >= self._reported_at + BUSY_INTERVAL_SECONDS and self.is_working():
             self._reported_at = now
             for link in filter(_knows_busy, self._links()):
                 link.send(Busy())
@@ -152,7 +157,11 @@ class BusyConnections:
         link = context.link if context.member else self._link_of.get(context.link)
         if link is None:
             self._accept(context.link)
-            return
+        else:
+            self.received(link)
+
+    def received(self, link: PeerLink) -> None:
+        """Note that the member at the other end of a link is busy."""
         link.last_received = self._received_at = self._clock.seconds()
         link.postpone_timeouts(self._received_at)
         self.on_busy(link.node_id)

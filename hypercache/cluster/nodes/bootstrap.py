@@ -81,7 +81,7 @@ class Bootstrap:
         self._reported = ""
         self._stopped = False
         self._running: Deferred[None] = Deferred()
-        membership.greeted = self._greeted
+        membership.greeted.subscribe(self._greeted)
         membership.roster = 0 if self._identity.clustered else _NO_ROSTER
 
     def start(self) -> None:

@@ -22,6 +22,7 @@ from hypercache.cluster_state.feature_level import Announcement, level_refusal
 from hypercache.cluster_state.state import ControlState, format_node
 from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, INCUMBENT_SILENCE_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
+from hypercache.listeners import Listeners
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
 from hypercache.net.peers.handshake import supports_our_version
 from hypercache.releases import describe_level
@@ -85,9 +86,9 @@ class Membership:
         self.version = 1  # increases with each membership change; equal on all nodes under consensus
         self._watcher = watcher
         self._expects_members = expects_members  # called at startup if other members may have data that this node lacks
-        self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that uses consensus
-        self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
-        self.greeted: Callable[[PeerLink, Hello | HelloReply], None] = lambda *_: None  # called with each authenticated Hello
+        self.adopted: Listeners[[]] = Listeners()  # called when this node has joined a cluster that uses consensus
+        self.found_member: Listeners[[]] = Listeners()  # called if the cluster that this node would found exists already
+        self.greeted: Listeners[[PeerLink, Hello | HelloReply]] = Listeners()  # called with each authenticated Hello
         self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.nodes.bootstrap`)
         self.authority: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start

@@ -45,7 +45,7 @@ class Filtering:
                 wants=_is_proxy,
                 script_suspended=lambda: changes.script_suspended(),
             )
-        ring.committed_changed.append(self._ring_changed)
+        ring.committed_changed.subscribe(self._ring_changed)
 
     def handler(self) -> OneWayHandler:
         """Return the handler for FilterUpdate messages."""

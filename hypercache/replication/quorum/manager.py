@@ -24,6 +24,7 @@ from hypercache.limits import (
     REQUEST_TIMEOUT_SECONDS,
     TRANSFER_MAX_BYTES,
 )
+from hypercache.listeners import Listeners
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
@@ -108,8 +109,8 @@ class QuorumStores(Sink):
         self.has_majorities = False
         self.persistence = NoPersistence() if persistence is None else persistence
         self.replay = replay
-        self.renew_lease: Callable[[], None] = _noop
-        self.opened: Callable[[], None] = _noop
+        self.renew_lease: Listeners[[]] = Listeners()
+        self.opened: Listeners[[]] = Listeners()
         self._boot = boot
         self._keyspace = keyspace
         self._changes = changes
@@ -530,7 +531,3 @@ _FULL: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "the disk is full")
 
 def _stale(text: str) -> GenericError:
     return GenericError(ErrorCode.STALE_RING, 0, text)
-
-
-def _noop() -> None:
-    """Default callback that does nothing."""

@@ -20,6 +20,7 @@ from hypercache.core import COMPILED
 from hypercache.interfaces import IReplicator
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
+from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream.feed import Sent
 from hypercache.replication.stream.peer_feed import PeerFeed
@@ -59,7 +60,7 @@ _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 class Ring(Protocol):
     """The slot assignment; see `hypercache.replication.ring_view.RingView`."""
 
-    changed: list[Callable[[View, View], object]]
+    changed: Listeners[[View, View]]
 
     @property
     def view(self) -> View:
@@ -112,10 +113,10 @@ class RingReplicator(Sink):
     ) -> None:
         self.ring = ring
         self.tracer = tracer
-        self.met: Callable[[int], None] = _noop
-        self.on_sync_needed: Callable[[int, bool], None] = _no_sync
-        self.on_link_lost: Callable[[int], None] = _noop
-        self.unlinked: list[Callable[[int], None]] = []
+        self.met: Listeners[[int]] = Listeners()
+        self.on_sync_needed: Listeners[[int, bool]] = Listeners()
+        self.on_link_lost: Listeners[[int]] = Listeners()
+        self.unlinked: Listeners[[int]] = Listeners()
         self.is_resyncing: Callable[[int], bool] = lambda _: False
         self._keyspace = keyspace
         self.changes = changes
@@ -131,7 +132,7 @@ class RingReplicator(Sink):
         self._is_in_sync = False  # as of the last ring change
         self.lost_ms = 0
         self.remote_eviction = RemoteEviction(keyspace, ring, self.replicas_of)
-        ring.changed.append(self._ring_changed)
+        ring.changed.subscribe(self._ring_changed)
         self.traced = TracedKeys() if tracer is None else tracer.changed
         # This iteration's changes, until they are sent or queued.
         self._collected: list[_Collected] = []
@@ -226,7 +227,7 @@ class RingReplicator(Sink):
         self.remote_eviction.forget(peer.node_id)
         if not peer.feed.extended or peer.node_id not in self.ring.view.other_nodes():
             del self._peers[peer.node_id]
-        for callback in (self.on_link_lost, *self.unlinked):
+        for callback in (self.on_link_lost, self.unlinked):
             callback(peer.node_id)
         self._check_in_sync()
 
@@ -650,11 +651,3 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> Mapping
             group = found[targets] = {}
         group[key] = change
     return found
-
-
-def _no_sync(node_id: int, known: bool) -> None:
-    """Default `RingReplicator.on_sync_needed` callback that does nothing."""
-
-
-def _noop(node_id: int) -> None:
-    """Default callback that does nothing."""

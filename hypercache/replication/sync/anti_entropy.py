@@ -80,8 +80,8 @@ class AntiEntropy:
         # Members that missed changes, with the ring at that time. After a ring change, this node may no longer sync all affected
         # slots.
         self._missed: dict[int, tuple[object, ...]] = {}
-        replicator.on_sync_needed = self.meet
-        replicator.on_link_lost = self._abort_jobs
+        replicator.on_sync_needed.subscribe(self.meet)
+        replicator.on_link_lost.subscribe(self._abort_jobs)
         replicator.is_resyncing = self._resyncing.__contains__
 
     # Starting syncs

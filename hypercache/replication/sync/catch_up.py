@@ -17,6 +17,7 @@ from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.ring import NO_NODE, moved_slots
 from hypercache.slots import flags_of, slots_in
 
@@ -76,8 +77,8 @@ class CatchUp:
         stores: Callable[[], list[str]],
         has_failed: Callable[[], bool] = bool,
     ) -> None:
-        self.on_in_sync: Callable[[], None] = _noop
-        self.on_complete: Callable[[], None] = _noop
+        self.on_in_sync: Listeners[[]] = Listeners()
+        self.on_complete: Listeners[[]] = Listeners()
         self._stores = stores
         self._has_failed = has_failed
         self._ring = ring
@@ -101,7 +102,7 @@ class CatchUp:
         self._records_before = self._bytes_before = 0
         self._reported = False
         self._timer: Any = None
-        ring.changed.append(self._ring_changed)
+        ring.changed.subscribe(self._ring_changed)
 
     def start(self) -> None:
         """Start catching up. The ring may still be unknown."""
@@ -271,7 +272,3 @@ class CatchUp:
             self._request_missing()
             if not self._missing:
                 self.on_complete()
-
-
-def _noop() -> None:
-    """Default callback that does nothing."""

@@ -21,6 +21,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.ring import View
@@ -92,14 +93,14 @@ class Failover:
         self.failed: dict[int, FailedNode] = {}
         self.boot_of = boot_of
         self.finished: list[Callable[[int, bool], None]] = []
-        self.on_behind: Callable[[], None] = lambda: None
+        self.on_behind: Listeners[[]] = Listeners()
         self.supplied_keys = 0
         self._keyspace = keyspace
         self._replicator = replicator
         self._inbound = inbound
         self._clock = clock
         self._committed = replicator.ring.committed
-        replicator.ring.changed.append(self._ring_changed)
+        replicator.ring.changed.subscribe(self._ring_changed)
 
     @property
     def pending(self) -> set[int]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from twisted.logger import Logger
 
 from hypercache.cluster_state.sharding import is_numbered
+from hypercache.listeners import Listeners
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 
@@ -36,7 +37,7 @@ class StoreRing:
     """
 
     def __init__(self, ring: Ring, name: str, before: View) -> None:
-        self.changed: list[Callable[[View, View], object]] = []
+        self.changed: Listeners[[View, View]] = Listeners()
         self.view = before
         self._ring = ring
         self._name = name
@@ -50,8 +51,7 @@ class StoreRing:
         """Follow a change of the ring."""
         old, new = self.view, self._ring.view.of(self._name)
         self.view = new if new.live or new.syncing else self.committed
-        for callback in self.changed:
-            callback(old, self.view)
+        self.changed(old, self.view)
 
 
 class Group(NamedTuple):
@@ -81,9 +81,9 @@ class SyncGroups:
         clock: IReactorTime,
         has_failed: Callable[[], bool] = bool,
     ) -> None:
-        self.changed: list[Callable[[], None]] = []
+        self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
-        self.caught_up: Callable[[], None] = lambda: None
+        self.caught_up: Listeners[[]] = Listeners()
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._failover = failover
@@ -96,7 +96,7 @@ class SyncGroups:
         # Handover counters of the groups that have ended.
         self._taken = self._given_up = 0
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
-        ring.changed.append(self._ring_changed)
+        ring.changed.subscribe(self._ring_changed)
         self.sharded = self._new_group(ring, None)
         failover.finished.append(self._failed_over)
         anti_entropy.awaited = lambda name: int.from_bytes(self.of(name).handover.waiting or b"")
@@ -201,10 +201,10 @@ class SyncGroups:
     def _new_group(self, ring: Ring, name: str | None) -> Group:
         stores = partial(self._stores_of, name)
         catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores, has_failed=self._has_failed)
-        catch_up.on_in_sync = self._on_in_sync
-        catch_up.on_complete = lambda: self.caught_up()
+        catch_up.on_in_sync.subscribe(self._on_in_sync)
+        catch_up.on_complete.subscribe(lambda: self.caught_up())
         handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores)
-        handover.changed.append(self.publish)
+        handover.changed.subscribe(self.publish)
         return Group(ring, catch_up, handover)
 
     def _stores_of(self, name: str | None) -> list[str]:
@@ -247,5 +247,4 @@ class SyncGroups:
     def publish(self) -> None:
         """Make everything that caches which slots are served here, and how, look again."""
         self.waiting = object()
-        for callback in self.changed:
-            callback()
+        self.changed()

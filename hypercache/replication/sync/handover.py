@@ -30,6 +30,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HANDOVER_MAX_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.replication.sync.handover_source import STILL_SENDING
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, flags_of, slots_in
@@ -81,7 +82,7 @@ class Handover:
         stores: Callable[[], list[str]],
     ) -> None:
         self.waiting: bytearray | None = None
-        self.changed: list[Callable[[], None]] = []
+        self.changed: Listeners[[]] = Listeners()
         self.taken = 0
         self.compared = 0
         self.given_up = 0
@@ -102,7 +103,7 @@ class Handover:
         self._reclaimed = 0
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
         self._followed = NO_NODE
-        ring.changed.append(self._ring_changed)
+        ring.changed.subscribe(self._ring_changed)
 
     def inherit(self, other: Handover) -> None:
         """Wait for the same slots as the handover that was responsible for the stores until now."""
@@ -262,8 +263,7 @@ class Handover:
 
     def _publish(self) -> None:
         self._refresh()
-        for callback in self.changed:
-            callback()
+        self.changed()
 
     def _refresh(self) -> None:
         """Update `waiting` and cancel the timers of nodes that are no longer awaited."""

@@ -41,7 +41,7 @@ class HandoverSource:
         self._early: dict[Deferred[Message], tuple[int, int]] = {}
         # By member, the position that covers the writes before the last ring change; None until a request needs it.
         self._positions: dict[int, int] | None = {}
-        ring.changed.append(self._ring_changed)
+        ring.changed.subscribe(self._ring_changed)
 
     def respond(self, node_id: int, version: int) -> Deferred[Message]:
         """Respond once the member has been sent all writes that this node accepted.

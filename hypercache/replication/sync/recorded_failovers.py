@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 from hypercache.cluster_state.commands import ConfirmFailover
 from hypercache.cluster_state.failovers import may_serve
 from hypercache.cluster_state.state import ControlState
+from hypercache.listeners import Listeners
 from hypercache.replication.sync.failover import Outcome
 
 if TYPE_CHECKING:
@@ -39,24 +40,29 @@ class LocalLog(Protocol):
 
 
 class RecordedFailovers:
-    """Reads the records, and reports to them. There are none before `attach`."""
+    """Reads the records, and reports to them. ``boot`` is this node's, and ``state`` returns the applied cluster state."""
 
-    def __init__(self, own_id: int, failover: Failover, *, clock: IReactorTime) -> None:
+    def __init__(
+        self,
+        own_id: int,
+        boot: int,
+        failover: Failover,
+        state: Callable[[], ControlState],
+        log: LocalLog | None,
+        *,
+        clock: IReactorTime,
+    ) -> None:
+        self.report_due: Listeners[[]] = Listeners()  # notified when `next_report` may have a new result
         self._own_id = own_id
+        self._boot = boot
         self._failover = failover
+        self._state = state
+        self._log = log
         self._clock = clock
-        self._boot = 0
-        self._state: Callable[[], ControlState] = ControlState
-        self._log: LocalLog | None = None
-        self._report: Callable[[], None] = lambda: None
         # By failed member, the result of a sync of the log that began in the ring version `_synced_in`.
         self._synced: dict[int, _SyncResult] = {}
         self._synced_in = 0
-
-    def attach(self, boot: int, state: Callable[[], ControlState], log: LocalLog | None, report: Callable[[], None]) -> None:
-        """Connect to the control plane. ``report`` makes it propose `next_report` now."""
-        self._boot, self._state, self._log, self._report = boot, state, log, report
-        self._failover.finished.append(lambda node_id, in_sync: self._report_soon())
+        failover.finished.append(lambda node_id, in_sync: self._report_soon())
 
     @property
     def records(self) -> Mapping[int, FailoverRecord]:
@@ -125,4 +131,4 @@ class RecordedFailovers:
         self._report_soon()
 
     def _report_soon(self) -> None:
-        self._clock.callLater(0, self._report)
+        self._clock.callLater(0, self.report_due)

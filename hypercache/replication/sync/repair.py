@@ -108,7 +108,7 @@ class Repair:
         self._settled: dict[str, dict[int, int]] = {}
         # Suspected differences: (member, store, slot) to (time, local digest at that time, number of mismatches).
         self._mismatches: dict[tuple[int, str, int], tuple[float, int, int]] = {}
-        anti_entropy.replicator.ring.changed.append(self._ring_changed)
+        anti_entropy.replicator.ring.changed.subscribe(self._ring_changed)
         self._call = PeriodicTask(self._tick, anti_entropy.clock, rests=True)
         self._rest = idle_detector_of(anti_entropy.clock)
         # Timer for the next slice of work.

@@ -75,7 +75,7 @@ class StaleWrites:
         # By member, the link on which it has pulled slots with a ring no newer than this node's. Without that proof, this node's
         # ring may be outdated and the member's writes valid.
         self._pulling: dict[int, PeerLink] = {}
-        replicator.ring.changed.append(self._ring_changed)
+        replicator.ring.changed.subscribe(self._ring_changed)
 
     def _ring_changed(self, old: View, new: View) -> None:
         for node_id in self._inbound.by_node:

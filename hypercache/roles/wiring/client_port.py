@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 import time
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
 import msgspec
@@ -19,7 +18,6 @@ from hypercache.limits import DRAIN_SECONDS, DRAIN_WORKERS_SECONDS, STORE_NAME_M
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
-from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp import ServerContext, built_in_commands
@@ -31,7 +29,7 @@ from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
 from hypercache.resp.snapshots import Snapshots
-from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
+from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
@@ -47,23 +45,25 @@ if TYPE_CHECKING:
     from hypercache.config import RespSettings, Settings
     from hypercache.resp.context import Services
     from hypercache.resp.table import Command
-    from hypercache.roles.base import RoleContext
+    from hypercache.roles.environment import Environment
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace
 
 _log = Logger()
 
 
-def make_client_factory(context: RoleContext, after_feed: Callable[[], None] | None = None) -> ClientFactory:
+def make_client_factory(context: Environment, after_feed: Callable[[], None] | None = None) -> ClientFactory:
     """Return the client port's factory. If configured, a client certificate determines the user."""
     settings = context.settings.resp
-    table = built_in_commands().extended([*debugging(settings), *map(checked_command, context.plugins.commands)])
+    table = built_in_commands().extended([*debugging(settings, context.block), *map(checked_command, context.plugins.commands)])
     user_of = None if settings.certificate_user == "none" else partial(user_in, by=settings.certificate_user)
-    return ClientFactory(table, client_limits(settings), clock=context.reactor, user_of=user_of, after_feed=after_feed)
+    return ClientFactory(
+        table, client_limits(settings), clock=context.reactor, wall=context.wall, user_of=user_of, after_feed=after_feed
+    )
 
 
 def make_server(
-    context: RoleContext,
+    context: Environment,
     clients: ClientFactory,
     keyspace: Keyspace,
     process: ProcessStats,
@@ -80,11 +80,11 @@ def make_server(
         clients=clients,
         keyspace=keyspace,
         rng=context.rng,
-        report_failure=report_failure,
+        report_failure=context.command_failed,
         tracer=context.tracer,
         targets=TargetConnections(reactor),
         snapshots=Snapshots(reactor),
-        steps=StepScheduler(reactor, time.perf_counter),
+        steps=StepScheduler(reactor, context.timer),
         fill_leases=FillLeaseIssuer(reactor, context.rng),
         output_max=lambda: clients.limits.output_max,
         sections={
@@ -121,9 +121,9 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     server.database_map.update({})
 
 
-def connect_scripts(server: ServerContext, changes: Changes, reactor: IReactorTime) -> None:
+def connect_scripts(server: ServerContext, changes: Changes, reactor: IReactorTime, slices: IReactorTime | None = None) -> None:
     """Let scripts write to the log and be suspended. The changes of a suspended script are dispatched when it has ended."""
-    server.scheduler.clock = reactor
+    server.scheduler.clock = slices or reactor
     server.scheduler.on_idle = changes.schedule_dispatch
     changes.script_suspended = partial(getattr, server.scheduler, "suspended")
     server.scripting.seconds = reactor.seconds
@@ -131,7 +131,7 @@ def connect_scripts(server: ServerContext, changes: Changes, reactor: IReactorTi
     server.scripting.write_log = log_script_message
 
 
-def share_parameters(context: RoleContext, server: ServerContext, cluster_port: ClusterPort) -> None:
+def share_parameters(context: Environment, server: ServerContext, cluster_port: ClusterPort) -> None:
     """Apply the saved cluster-wide values from CONFIG SET, and exchange them with the other members."""
     settings = context.settings
     # A founder serves clients shortly before it has committed its level.
@@ -140,9 +140,9 @@ def share_parameters(context: RoleContext, server: ServerContext, cluster_port: 
     server.overrides = overrides = ClusterOverrides(
         server.parameters,
         {parameter: configured_text(settings, name) for name, parameter in CLUSTER_WIDE.items()} | {IMPORT_MODE: None},
-        OverridesFile(Path(settings.node.data_dir)),
+        context.overrides_file,
         own_id=identity.node_id,
-        wall=time.time,
+        wall=context.wall,
     )
     cluster_port.watch_links(overrides)
     cluster_port.add_handler(overrides.handler())
@@ -161,11 +161,11 @@ async def close_clients_gracefully(clients: ClientFactory, clock: IReactorTime) 
         client.kill()
 
 
-def debugging(settings: RespSettings) -> list[Command]:
+def debugging(settings: RespSettings, block: Callable[[float], None] = time.sleep) -> list[Command]:
     """Return the DEBUG command if it is enabled."""
     if settings.debug_command == "no":
         return []
-    return [debug_command(settings.debug_command, time.sleep, lambda text: _log.info("DEBUG LOG: {text}", text=text))]
+    return [debug_command(settings.debug_command, block, lambda text: _log.info("DEBUG LOG: {text}", text=text))]
 
 
 def event_classes(settings: RespSettings) -> str:

@@ -15,6 +15,7 @@ from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.dialer import Dialer
 from hypercache.cluster.links.heartbeats import Heartbeats
+from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster.links.relay import Relays
 from hypercache.cluster.nodes.bootstrap import Bootstrap
 from hypercache.cluster.nodes.handlers import membership_handlers
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
 
     from hypercache.changes.apply import Applier
     from hypercache.cluster.control.observer import ClusterObserver
-    from hypercache.cluster.nodes.members import LinkWatcher
     from hypercache.config import ClusterSettings, Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
@@ -86,6 +86,7 @@ class ClusterPort:
         rng: random.Random,
         wall: Callable[[], float],
         tracer: Tracer,
+        links: PeerLinks | None = None,
         control: ControlPlane | ClusterObserver | None = None,
         replication: Replication | None = None,
         applier: Applier | None = None,
@@ -110,7 +111,10 @@ class ClusterPort:
         self._control = control
         self._node_type = node_type
         self._tracer = tracer
-        self._watchers: list[LinkWatcher] = [] if replication is None else [replication.replicator]
+        self._links = links = links or PeerLinks()
+        self.links, self.link_to, self.watch_links = links.links, links.link_to, links.watch
+        if replication is not None:
+            links.watch(replication.replicator)
         self._role_capabilities = capabilities
         self.withheld_capabilities = 0  # not announced, although this release has them; set before `join`
         self._endpoint_for = endpoint_for
@@ -147,10 +151,6 @@ class ClusterPort:
         self._relays: Relays | None = None
         self._bootstrap: Bootstrap | None = None
 
-    def watch_links(self, *watchers: LinkWatcher) -> None:
-        """Register observers of the links. They are called in the order of registration. Call before `join`."""
-        self._watchers += watchers
-
     def add_handler(self, *handlers: object) -> None:
         """Register message handlers. Call before `join`."""
         for handler in handlers:
@@ -168,6 +168,7 @@ class ClusterPort:
         bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
         facts = self._facts(host, client_address, cluster_client_address)
         self.peers.terms = self.membership = membership = self._make_membership(facts, () if bootstraps else cluster.join, dialer)
+        self._links.joined(membership)
         self._add_member_handlers(membership)
         if self._may_relay:
             self._relays = Relays(membership, self.port_factory, clock=self._reactor, rng=self._rng, heartbeat=cluster.heartbeat)
@@ -182,8 +183,8 @@ class ClusterPort:
             control.attach(membership)
         if bootstraps and isinstance(control, ControlPlane):
             self._start_bootstrap(membership, dialer, control)
-        if self._has_busy_connections:
-            self.busy.start(dialer, reports=self._node_type == NodeType.CACHE)
+        if control is not None:
+            self.busy.start(dialer if self._has_busy_connections else None, reports=self._node_type == NodeType.CACHE)
         self.peers.accepting = True
         membership.start()
         self._heartbeats.start()
@@ -261,14 +262,6 @@ class ClusterPort:
         if self.membership is not None:
             self.membership.facts = replace(self.membership.facts, cluster_client_address="")
 
-    def links(self) -> list[PeerLink]:
-        """Return the links to the reachable members."""
-        return self.membership.links() if self.membership is not None else []
-
-    def link_to(self, node_id: int) -> PeerLink | None:
-        """Return the link to a member, or None if it is unreachable."""
-        return self.membership.link_to(node_id) if self.membership is not None else None
-
     def dead_links(self) -> list[tuple[int, int, int]]:
         """Return both ends and the relay of each relayed link in which this node takes part."""
         return self._relays.dead_links() if self._relays is not None else []
@@ -297,21 +290,20 @@ class ClusterPort:
     def link_up(self, link: PeerLink) -> None:
         """Notify the observers of a new link (`LinkWatcher`)."""
         self._read_urgently(link)
-        for watcher in (*self._watchers, self._control):
+        for watcher in (self._links, self._control):
             if watcher is not None:
                 watcher.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
         """Notify the observers of a lost link."""
-        for watcher in (*self._watchers, self._relays, self._control):
+        for watcher in (self._links, self._relays, self._control):
             if watcher is not None:
                 watcher.link_down(link)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Notify the observers of a replaced link."""
         self._read_urgently(new)
-        for watcher in self._watchers:
-            watcher.link_moved(old, new)
+        self._links.link_moved(old, new)
 
     def _read_urgently(self, link: PeerLink) -> None:
         """Keep a burst of client requests from delaying a member's heartbeats for so long that this node suspects it."""

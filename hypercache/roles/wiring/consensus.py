@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,8 +9,8 @@ from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.cluster.clients.member_commands import MemberCommands
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
-from hypercache.cluster_state.machine import ControlMachine
 from hypercache.errors import StorageError
+from hypercache.listeners import Listeners
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk
@@ -36,8 +35,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.version_vectors import Resolver
+    from hypercache.cluster.control.data_plane import DataPlane
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
@@ -45,59 +46,40 @@ if TYPE_CHECKING:
     from hypercache.resp import ServerContext
     from hypercache.resp.databases import DatabaseMap
     from hypercache.roles.wiring.sharding import ShardingWiring
-    from hypercache.store import EvictionPolicy, Keyspace
+    from hypercache.store import EvictionPolicy
 
 
-class ConsensusWiring:
-    """A node's Raft-based components.
-
-    ``failed`` is called when the node must exit. ``observed`` is called with the old and the new cluster state, once all components
-    have applied a change. For ``drain_clients`` and ``left``, see `ControlPlane`. Raises ConfigurationError or StorageError if the
-    log is unusable.
-    """
+class RaftWiring:
+    """A node's Raft-based components. ``make_control`` builds the control plane, which applies the log to a state machine."""
 
     def __init__(
         self,
         settings: Settings,
-        identity: Identity,
-        keyspace: Keyspace,
         sharding: ShardingWiring,
         policies: Mapping[str, EvictionPolicy],
         resolvers: Mapping[str, Resolver],
         *,
-        reactor: IReactor,
+        reactor: IReactorTime,
         rng: random.Random,
-        failed: Callable[[BaseException], None],
-        drain_clients: Callable[[], Deferred[None]],
-        left: Callable[[], None],
-        observed: Callable[[ControlState, ControlState], None],
+        wall: Callable[[], float],
+        make_control: Callable[[ClusterMachine], ControlPlane],
     ) -> None:
+        # Notified of the old and the new cluster state, once all components have applied a change.
+        self.observers: Listeners[[ControlState, ControlState]] = Listeners()
         self._settings = settings
-        self._identity = identity
-        self._sharding = sharding
-        self._observed = observed
         self._database_map: DatabaseMap | None = None
-        raft_stores = RaftStores(policies, report_failure, touched=sharding.replication.changes.check_logged)
-        machine = ClusterMachine(ControlMachine(), raft_stores, time.time, rng, lambda: keyspace.importing)
-        disk, manifest = _open_log_directory(Path(settings.node.data_dir), identity)
-        self.control = control = ControlPlane(
-            settings,
-            identity,
-            disk,
-            machine,
-            manifest=manifest,
-            clock=reactor,
-            rng=rng,
-            journals=(make_journal(reactor), JournalThread(reactor, "snapshots")),
-            failed=failed,
-            data=sharding,
-            drain_clients=drain_clients,
-            left=left,
+        keyspace = sharding.keyspace
+        raft_stores = RaftStores(
+            policies,
+            report_failure,
+            touched=sharding.replication.changes.check_logged,
+            events=lambda: keyspace.events if control.leads else None,
         )
-        # The control plane applies the log to the state machine, which calls back.
-        machine.on_control = self._state_changed
-        machine.read_sets = ReadSetCheck(control.proposals_after)
-        raft_stores.events = lambda: keyspace.events if control.leads else None
+        read_sets = ReadSetCheck(lambda index, max_count: control.proposals_after(index, max_count))
+        machine = ClusterMachine(sharding.control_machine, raft_stores, wall, rng, lambda: keyspace.importing, read_sets)
+        control: ControlPlane = make_control(machine)
+        self.control = control
+        self._identity = identity = control.identity
 
         log = ConfirmedLog(control, reactor, settings.cluster.heartbeat)
         self.barrier = log.barrier
@@ -117,13 +99,27 @@ class ConsensusWiring:
         Gateway(
             control, raft_stores, reactor, unsupported=lambda: features.unsupported, write_refusal=lambda: identity.write_refusal
         )
-        self._maintenance = RaftMaintenance(control, raft_stores, reactor, time.time)
+        self._maintenance = RaftMaintenance(control, raft_stores, reactor, wall)
+        machine.on_control.subscribe(
+            self._update_features,
+            # The stores precede the ring: the slot comparison that a ring change triggers skips stores that do not exist yet.
+            self.stores.changed,
+            self._update_databases,
+            self.libraries.changed,
+            self.users.changed,
+            lambda before, after: sharding.ring.applied(after),
+            control.state_changed,
+            sharding.applied,
+            self.observers,
+            # Last, because this replies to clients.
+            lambda before, after: self.stores.waiters.applied(after),
+        )
 
     def serve(self, server: ServerContext) -> None:
         """Keep the server context's database numbers, features and users up to date. Raises ConfigurationError."""
         self._database_map = server.database_map
         self._database_map.update(self._databases)
-        self.features.changed = server.set_unsupported
+        self.features.changed.subscribe(server.set_unsupported)
         server.set_unsupported(self.features.unsupported)
         if self._settings.resp.users_file:
             server.users.file = UsersFile(self._settings.resp.users_file)
@@ -144,11 +140,11 @@ class ConsensusWiring:
         self.stores.waiters.stop()
         self.control.stop()
 
-    def _state_changed(self, before: ControlState, after: ControlState) -> None:
+    def _update_features(self, before: ControlState, after: ControlState) -> None:
         if before.members is not after.members or before.feature_level != after.feature_level:
             self.features.update(after)
-        # Stores first: the slot comparison that a ring change triggers skips stores that do not exist yet.
-        self.stores.changed(before, after)
+
+    def _update_databases(self, before: ControlState, after: ControlState) -> None:
         own = after.members.get(self._identity.node_id)
         is_replayed = own is not None and own.boot == self._identity.boot
         databases = after.databases if is_replayed else {**after.databases, **self._databases}
@@ -156,13 +152,36 @@ class ConsensusWiring:
             self._databases = databases
             if self._database_map is not None:
                 self._database_map.update(databases)
-        self.libraries.changed(before, after)
-        self.users.changed(before, after)
-        self._sharding.ring.applied(after)
-        self.control.state_changed(before, after)
-        self._sharding.applied(before, after)
-        self._observed(before, after)
-        self.stores.waiters.applied(after)
+
+
+def control_plane_on_disk(
+    settings: Settings,
+    identity: Identity,
+    machine: ClusterMachine,
+    data: DataPlane,
+    *,
+    reactor: IReactor,
+    rng: random.Random,
+    failed: Callable[[BaseException], None],
+    drain_clients: Callable[[], Deferred[None]],
+    left: Callable[[], None],
+) -> ControlPlane:
+    """Return a control plane whose log is in the data directory. Raises ConfigurationError or StorageError if that is unusable."""
+    disk, manifest = _open_log_directory(Path(settings.node.data_dir), identity)
+    return ControlPlane(
+        settings,
+        identity,
+        disk,
+        machine,
+        manifest=manifest,
+        clock=reactor,
+        rng=rng,
+        journals=(make_journal(reactor), JournalThread(reactor, "snapshots")),
+        failed=failed,
+        data=data,
+        drain_clients=drain_clients,
+        left=left,
+    )
 
 
 def _open_log_directory(data_dir: Path, identity: Identity) -> tuple[DirectoryDisk, Manifest]:

@@ -27,7 +27,7 @@ def connect_notifications(
     server.trackers.clock = server.channels.clock = clock
     tracking = RemoteTracking(server.trackers)
     pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.on_tracked_keys)
-    barrier.before_round = pubsub.flush
+    barrier.before_round.subscribe(pubsub.flush)
     # The barrier comes last: on a new link, its requests must follow the messages of the others.
     cluster_port.watch_links(pubsub, tracking, barrier)
     cluster_port.add_handler(*pubsub.handlers(), barrier.handler())

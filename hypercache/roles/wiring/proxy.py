@@ -63,7 +63,7 @@ class ProxyWiring:
         self.near = NearCache(
             budget=proxy.near_cache, max_age=proxy.near_cache_max_age, stores=proxy.near_cache_stores, clock=reactor
         )
-        self.ring.changed.append(self.near.ring_changed)
+        self.ring.changed.subscribe(self.near.ring_changed)
         # The nodes' key filters, which identify missing keys; None if disabled.
         self.filtering = Filtering(self.ring, clock=reactor) if proxy.filters else None
         self.breakers = CircuitBreakers(
@@ -126,8 +126,8 @@ class ProxyWiring:
         self._users = ProxyUsers(self._client, server.users)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
-        self.ring.changed += (tracking.ring_changed, self._ring_changed)
-        self._observer.applied = self._state_changed
+        self.ring.changed.subscribe(tracking.ring_changed, self._ring_changed)
+        self._observer.applied.subscribe(self._state_changed)
 
     def stop(self) -> None:
         """Stop sending background requests."""

@@ -162,6 +162,11 @@ class RoutingWiring:
         if self._identity.duplicate:
             self._yield_to_duplicate()
 
+    def stop(self) -> None:
+        """Stop the fences."""
+        self.fence.stop()
+        self.reply_fence.stop()
+
     def _has_long_work(self) -> bool:
         steps = self._server.steps
         if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
@@ -177,18 +182,18 @@ class RoutingWiring:
             voters=lambda: self._control.state.voters,
             is_fenced=lambda store: replication.groups.of(store).handover.holding,
         )
-        self._sharding.ring.changed.append(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
+        self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks
 
     def _follow_ownership(self) -> None:
         """Keep the stores, the router and the blocked clients up to date on the slots that this node serves."""
         ring, handover = self._sharding.ring, self._sharding.handover
-        ring.changed.append(self._ring_changed)
-        handover.changed += (self._own_slots, self.router.wake, self._recheck_blocked)
-        self._sharding.quorum.opened = self._own_slots
+        ring.changed.subscribe(self._ring_changed)
+        handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
+        self._sharding.quorum.opened.subscribe(self._own_slots)
         self._keyspace.before_advance = self.fence.check
         self._keyspace.shares_expiry_events = self._shares_expiry_events
-        ring.committed_changed.append(self._expire_before_leaving)
+        ring.committed_changed.subscribe(self._expire_before_leaving)
         self._ring_changed(ring.view, ring.view)
 
     def _connect_peers(self) -> None:
@@ -203,7 +208,7 @@ class RoutingWiring:
             OneWayHandler(Invalidate, tracking.on_invalidate),
             CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=changes.dispatch_if_changed),
         )
-        self._sharding.ring.changed += (self._near.ring_changed, tracking.ring_changed)
+        self._sharding.ring.changed.subscribe(self._near.ring_changed, tracking.ring_changed)
 
     def _ring_changed(self, old: View, new: View) -> None:
         self._keyspace.alone = self._sharding.is_alone(new) and self._settings.persistence.mode != "storage"

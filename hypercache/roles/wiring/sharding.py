@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.apply import Applier
 from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.links.peer_links import PeerLinks
+from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding, needs_leader, needs_majority
 from hypercache.cluster_state.state import ControlState
@@ -29,10 +31,10 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.cluster_state.commands import ConfirmFailover
     from hypercache.config import Settings
-    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.replication.sync.recorded_failovers import LocalLog
@@ -63,10 +65,17 @@ class ShardingWiring(DataPlane):
         epochs: QuorumPersistence | None = None,
         report_failure: Callable[[str, Exception], None] = report_failure,
         wall: Callable[[], float] = time.time,
+        links: PeerLinks | None = None,
+        control_machine: ControlMachine | None = None,
+        changes: Changes | None = None,
+        log: LocalLog | None = None,
     ) -> None:
+        self.links = links or PeerLinks()
+        self.control_machine = control_machine or ControlMachine()  # holds the applied cluster state
+        self._local_log = log
         self._settings = settings
         self._identity = identity
-        self._keyspace = keyspace
+        self.keyspace = keyspace
         self.alone = alone  # about to bootstrap a cluster, so it owns all slots until a ring is committed
         self._reactor = reactor
         self._wall = wall
@@ -85,6 +94,10 @@ class ShardingWiring(DataPlane):
             tracer=tracer,
             boot_of=self.ring.boot_of,
             merges_partitions=settings.cluster.on_partition == "serve",
+            changes=changes,
+            boot=identity.boot,
+            state=self._state,
+            log=log,
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure).replay
@@ -97,7 +110,7 @@ class ShardingWiring(DataPlane):
             keyspace,
             self.replication.changes,
             self.ring,
-            link_to=lambda node_id: self._link_to(node_id),
+            link_to=self.links.link_to,
             clock=reactor,
             lease=settings.replication.lease,
             timeout=settings.cluster.forward_timeout,
@@ -105,26 +118,29 @@ class ShardingWiring(DataPlane):
             persistence=epochs,
             replay=replay,
         )
-        self._link_to: Callable[[int], PeerLink | None] = lambda _: None
-        self._state: Callable[[], ControlState] = ControlState
         self._leaderless_since: float | None = None
-        self._local_log: LocalLog | None = None
 
-    def attach(self, control: ControlPlane, cluster_port: ClusterPort, log: LocalLog | None = None) -> None:
-        """Connect to the control plane, the cluster port and the log of the stores, which are constructed from this object."""
-        self._state = lambda: control.state
-        self._local_log = log
-        self._link_to = link_to = cluster_port.link_to
-        self.handover.caught_up = control.report_progress
-        self.replication.failover.on_behind = control.report_fitness
-        self.replication.recorded_failovers.attach(self._identity.boot, self._state, log, control.report_fitness)
+    def _state(self) -> ControlState:
+        return self.control_machine.state
+
+    def attach(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
+        """Like `report_to`, for a control plane and a cluster port that were built without `control_machine` and `links`."""
+        self.control_machine = control.machine.control
+        self.links.joined(cluster_port)
+        self.report_to(control, cluster_port)
+
+    def report_to(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
+        """Subscribe the control plane to the events of the data plane, and serve the quorum stores on the cluster port."""
+        self.handover.caught_up.subscribe(control.report_progress)
+        self.replication.failover.on_behind.subscribe(control.report_fitness)
+        self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
         self.replication.repair.deletions_seen_until = self._deletions_seen_until
         self.replication.repair.deletions_saved_until = self._deletions_saved_until
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
-        renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=link_to, seconds=seconds)
-        self.quorum.renew_lease = renewer.renew_if_due
+        renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=self.links.link_to, seconds=seconds)
+        self.quorum.renew_lease.subscribe(renewer.renew_if_due)
         cluster_port.add_handler(*quorum_handlers(self.quorum, service))
         cluster_port.watch_links(self.clock_skew)
 
@@ -171,8 +187,8 @@ class ShardingWiring(DataPlane):
             tier.queue.solo = self.is_alone(new)
             tier.owned_changed()
 
-        self.ring.changed.append(moved)
-        self.handover.changed.append(tier.owned_changed)
+        self.ring.changed.subscribe(moved)
+        self.handover.changed.subscribe(tier.owned_changed)
         self.replication.repair.stored_until = tier.stored_until
         moved(self.ring.view, self.ring.view)
 
@@ -268,7 +284,7 @@ class ShardingWiring(DataPlane):
 
     def has_tags(self) -> bool:
         """Return whether any store has a tagged key."""
-        return any(store.tag_stats()[0] for store in self._keyspace.all_stores())
+        return any(store.tag_stats()[0] for store in self.keyspace.all_stores())
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
     from hypercache.resp import ServerContext
-    from hypercache.roles.base import RoleContext
+    from hypercache.roles.environment import Environment
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace, Store
 
@@ -38,7 +38,7 @@ class NodeStats:
 
     def __init__(
         self,
-        context: RoleContext,
+        context: Environment,
         keyspace: Keyspace,
         clients: ClientFactory,
         replication: Replication,

@@ -86,6 +86,7 @@ class ClusterLoad:
             if finished:
                 return
             finished.append(True)
+            connection.close()
             if isinstance(reply, hiredis.ReplyError):
                 reason = str(reply)
             if not reason:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, succeed
 
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster_state.machine import ControlMachine
+from hypercache.raft_stores.machine import ClusterMachine
+from hypercache.raft_stores.stores import RaftStores
 from hypercache.testing.cluster.raft_log import GroupMember, SimulatedLog
 
 if TYPE_CHECKING:
@@ -21,18 +24,8 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
 
 
-class _Machine:
-    """The part of the state machine that `ControlPlane` and `ClusterStores` use. It has no stores of level raft."""
-
-    applying_index = 0
-
-    def __init__(self) -> None:
-        self.control = ControlMachine()
-        self.stores = SimpleNamespace(stores={}, now_ms=0)
-
-
 class SimulatedControl(ControlPlane):
-    """A `ControlPlane` on an `SimulatedLog`."""
+    """A `ControlPlane` on a `SimulatedLog`, which has no entries for stores of level raft."""
 
     def __init__(
         self,
@@ -42,20 +35,31 @@ class SimulatedControl(ControlPlane):
         *,
         clock: IReactorTime,
         rng: random.Random,
-        on_applied: Callable[[ControlState, ControlState], None],  # called with the states before and after each entry
+        on_applied: Callable[[ControlState, ControlState], None] = lambda *_: None,  # gets the states around each change
         since: int,
         data: DataPlane,
         left: Callable[[], None],
+        machine: ClusterMachine | None = None,
+        drain_clients: Callable[[], Deferred[None]] = lambda: succeed(None),
     ) -> None:
         self._log = log
         self._member = GroupMember(log, identity.node_id)
-        self._on_applied = on_applied
         self._since = since  # the last entry on its disk; 0 for none
-        machine: Any = _Machine()
-        self.machine = machine
+        machine = machine or ClusterMachine(ControlMachine(), RaftStores(), clock.seconds, rng)
+        machine.on_control.subscribe(on_applied)
         nothing: Any = ()
         super().__init__(
-            settings, identity, nothing, machine, clock=clock, rng=rng, journals=nothing, failed=_fail, data=data, left=left
+            settings,
+            identity,
+            nothing,
+            machine,
+            clock=clock,
+            rng=rng,
+            journals=nothing,
+            failed=_fail,
+            data=data,
+            drain_clients=drain_clients,
+            left=left,
         )
 
     @property
@@ -88,12 +92,8 @@ class SimulatedControl(ControlPlane):
         return self._member
 
     def _apply(self, state: ControlState) -> None:
-        control = self._machine.control
-        before = control.state
-        control.adopt(state)
         self.machine.applying_index, self.machine.stores.now_ms = self._member.applied, self._log.times_ms[self._member.applied]
-        if state is not before:
-            self._on_applied(before, state)
+        self.machine.control.adopt(state)
 
 
 def _fail(error: BaseException) -> None:

@@ -150,17 +150,11 @@ class ClusterNemesis:
         kind, seconds = self._random.choice(("kill", "stop", "sleep", "isolate")), self._random.choice((0.05, 3.0))
         self._world.trace(f"second fault: {kind} node {second.number} for {seconds} s")
 
-        def restart() -> None:
+        if kind == "kill":
             self._kill(second)
             self._scheduler.after(seconds, self._restart, second)
-            if not self._scheduler.active:
-                # Its stop has outlasted the faults.
-                self._restart(second)
-
-        if kind == "kill":
-            restart()
-        elif kind == "stop" and second.node is not None:
-            second.node.step_down().addCallback(lambda _: self._world.clock.schedule(0.0, restart))
+        elif kind == "stop":
+            self._stop_and_start(second, seconds)
         elif kind == "sleep":
             second.sleep()
             self._scheduler.after(seconds, second.wake)
@@ -191,6 +185,20 @@ class ClusterNemesis:
         durable = self._random.random() < self._faults.durable
         self._world.trace(f"node {host.number} dies, and {'keeps' if durable else 'loses'} its records")
         host.die(durable=durable)
+
+    def _stop_and_start(self, host: Host, seconds: float) -> None:
+        """Stop a node gracefully, and start it some time after it has ended, even if the faults are over by then."""
+        clock, node = self._world.clock, host.node
+
+        def poll() -> None:
+            if host.alive and host.node is node:
+                clock.schedule(_POLL_SECONDS, poll)
+            else:
+                clock.schedule(seconds, self._restart, host)
+
+        self._world.trace(f"node {host.number} stops")
+        host.stop(durable=self._random.random() < self._faults.durable)
+        poll()
 
     def _restart(self, host: Host) -> None:
         if not host.alive and not host.left:

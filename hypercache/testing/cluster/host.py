@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from hypercache.cluster_state.state import LogPosition
+from hypercache.limits import BUSY_INTERVAL_SECONDS
 from hypercache.testing.cluster.disk import HostDisk
 from hypercache.testing.cluster.node import SimulatedNode
+from hypercache.testing.cluster.persistence import MemoryOverrides
 from hypercache.testing.cluster.raft_log import CLUSTER_ID, EPOCH_SECONDS
 from hypercache.testing.sim.clock import NodeClock
 
@@ -31,6 +34,7 @@ class MemoryIdentity(msgspec.Struct):
     duplicate: str = ""
     forked: bool = False
     feature_level: int = 0
+    write_refusal: str = ""
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
         """Record membership of a cluster."""
@@ -58,6 +62,7 @@ class Host:
         self.ahead = ahead  # clock offset from the true time, in seconds
         self.rate = 1.0  # the rate of its monotonic clock, from the next start
         self.disk = HostDisk(world.random)
+        self.overrides_file = MemoryOverrides()
         self.address = f"10.0.0.{number}:7379"
         self.identity = MemoryIdentity(number)
         if member:
@@ -65,6 +70,7 @@ class Host:
         self.node: SimulatedNode | None = None  # None while it is down
         self.starts = 0  # number of starts
         self.is_asleep = False  # whether it is paused
+        self.is_blocked = False  # whether that is because of a slow command
         self.applied = 0  # the last log entry on its disk; 0 for none
         self.left = False  # whether its node was permanently removed from the cluster
         self._world = world
@@ -95,8 +101,12 @@ class Host:
         self.disk.ends.append(LogPosition(self.identity.boot))
         self._clock = NodeClock(self._world.clock, rate=self.rate, run=self._run_timer)
         self.node = SimulatedNode(self._world, self, self._clock)
-        self.disk.load(self.node.keyspace, self.node.sharding.quorum, self._clock)
         self.node.start()
+
+    def stop(self, *, durable: bool = True) -> None:
+        """Begin a graceful shutdown, as with SIGTERM. The host is `alive` until that has ended."""
+        if self.node is not None and self.node.parts.services.running:
+            self.node.stop().addCallback(lambda _: self.call_soon(partial(self.die, durable=durable)))
 
     def die(self, *, durable: bool = False) -> None:
         """Kill the node, as with kill -9. With ``durable``, its synced records survive on disk."""
@@ -123,12 +133,31 @@ class Host:
 
     def wake(self) -> None:
         """Resume, and run the deferred calls."""
-        if not self.is_asleep:
+        if not self.is_asleep or self.is_blocked:
             return
         self.is_asleep = False
         waiting, self._waiting = self._waiting, []
         for start, call, arguments in waiting:
             self._world.clock.schedule(0.0, self._run_in_start, start, call, arguments)
+
+    def block(self, seconds: float) -> None:
+        """Run the rest of the world from within a slow command. Meanwhile the node only reports to be busy, as its thread would.
+
+        A script cannot call this, because the scripts of other nodes would run in its greenlet.
+        """
+        world, node = self._world, self.node
+        began = world.clock.seconds()
+        self.is_blocked = True
+        self.sleep()
+        while world.clock.seconds() < began + seconds:
+            world.clock.run_until(min(world.clock.seconds() + BUSY_INTERVAL_SECONDS, began + seconds))
+            if world.clock.seconds() - began <= world.settings.cluster.busy_timeout:
+                for other in world.hosts.values():
+                    if other.node is not None and not world.wires.is_cut(self.number, other.number):
+                        other.call_soon(other.node.report_busy, self.number)
+        assert self.node is node, "a node cannot die within a command"
+        self.is_blocked = False
+        self.wake()
 
     def call_soon(self, call: Callable[..., None], *arguments: Any) -> None:
         """Schedule a call for the node's current run. It is deferred while the machine is paused."""
@@ -151,5 +180,6 @@ class Host:
     # Network
 
     def accept(self) -> Any:
-        """Return the protocol for an incoming connection, or None if the node is down."""
-        return self.node.cluster_port.peers.buildProtocol(None) if self.node is not None else None
+        """Return the protocol for an incoming connection, or None if the cluster port is closed."""
+        port = None if self.node is None else self.node.env.ports.listening("cluster")
+        return None if port is None else port.factory.buildProtocol(None)

@@ -97,10 +97,12 @@ class QuorumLoad:
                 elif operation != "flush" and str(reply).startswith(_DEFINITE_ERRORS):
                     history.failed(number)
             pending.clear()
+            connection.close()
             self.answered += succeeded
             done(succeeded)
 
-        host.call_soon(host.node.client(finish, store=store).ask, *command)
+        connection = host.node.client(finish, store=store)
+        host.call_soon(connection.ask, *command)
         world.clock.schedule(_TIMEOUT_SECONDS, finish, hiredis.ReplyError("no reply"))
 
     def read_all(self, done: Callable[[bool], None]) -> int:

@@ -17,6 +17,7 @@ from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, MemberState, RingMember
 from hypercache.errors import NotLeaderError, OutcomeUnknownError
+from hypercache.listeners import Listeners
 from hypercache.raft import Configuration, ProgressState, State
 from hypercache.releases import FEATURE_LEVEL
 
@@ -51,7 +52,7 @@ class GroupMember:
         self.node_id = node_id
         self.applied = 0  # the last entry applied in this run
         self.apply: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
-        self.changed: Callable[[], None] = lambda: None  # called after entries were applied
+        self.changed: Listeners[[]] = Listeners()  # called after entries were applied
         self.results: dict[int, tuple[Deferred[bytes], bytes]] = {}  # of its committed proposals that it has yet to apply, by index
         self._log = log
         self.raft = self.log = self.applying = self
@@ -104,6 +105,9 @@ class GroupMember:
         """Return the term of an entry."""
         return self._log.terms[index]
 
+    def busy(self, node_id: int) -> None:
+        """Do nothing: a busy leader is replaced like a paused one."""
+
     # Driver interface
 
     def campaign(self) -> None:
@@ -112,6 +116,10 @@ class GroupMember:
     def propose(self, data: bytes) -> Deferred[bytes]:
         """Propose an entry. Fires with its result when this node has applied it."""
         return self._log.propose(self, data)
+
+    def transfer(self, target: int) -> None:
+        """Make another voter the leader."""
+        self._log.transfer(self, target)
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
         """Change the group's members."""
@@ -177,10 +185,10 @@ class SimulatedLog:
         """Return whether two nodes are running and connected in both directions."""
         return self._delivers(one, other) and self._delivers(other, one)
 
-    def found(self, members: Sequence[AddMember], replicas: int) -> None:
+    def found(self, members: Sequence[AddMember], replicas: int, feature_level: int = FEATURE_LEVEL) -> None:
         """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
         ids = tuple(member.node_id for member in members)
-        self.append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True, feature_level=FEATURE_LEVEL))
+        self.append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True, feature_level=feature_level))
         for member in members[1:]:
             self.append(member)
         for member in members:
@@ -231,6 +239,10 @@ class SimulatedLog:
         """Change the members after a delay."""
         self._clock.schedule(self._latency(), self._change, Configuration(voters, learners=learners))
 
+    def transfer(self, member: GroupMember, target: int) -> None:
+        """Replace the leader after a delay."""
+        self._clock.schedule(self._latency(), self._transfer, member.node_id, target)
+
     def read(self, member: GroupMember) -> Deferred[None]:
         """Confirm that a node reaches the leader and has applied all entries."""
         read: Deferred[None] = Deferred()
@@ -249,11 +261,17 @@ class SimulatedLog:
         member.results[self.last] = result, reply
         self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
 
+    def _transfer(self, leader: int, target: int) -> None:
+        if leader == self.leader and self.reaches(leader, target) and self._has_majority(target):
+            self._begin_term(target)
+
     def _change(self, configuration: Configuration) -> None:
         if self.leader and self._has_majority(self.leader):
             self._configure(configuration)
 
     def _confirm(self, member: GroupMember, read: Deferred[None]) -> None:
+        if self.members.get(member.node_id) is not member:
+            return
         if (
             0 != member.leader == self.leader
             and self._has_majority(member.leader)
@@ -333,12 +351,15 @@ class SimulatedLog:
             self._vacant_since, self._timeout = now, self._random.uniform(*_ELECTION_SECONDS)
         able = [node for node in self.configuration.voters if node in self.members and self._has_majority(node)]
         if able and now - self._vacant_since >= self._timeout:
-            self.leader = self._random.choice(able)
-            if self.deposed_leader == self.leader:
-                self.deposed_leader = 0
-            self.term += 1
-            # The new leader's no-op entry.
-            self._record_entry()
+            self._begin_term(self._random.choice(able))
+
+    def _begin_term(self, leader: int) -> None:
+        self.leader = leader
+        if self.deposed_leader == leader:
+            self.deposed_leader = 0
+        self.term += 1
+        # The new leader's no-op entry.
+        self._record_entry()
 
     def _has_majority(self, node: int) -> bool:
         voters = self.configuration.voters

@@ -168,7 +168,9 @@ class _Run:
             if bool(member.vnodes) is not state.in_ring(node_id):
                 return f"node {node_id} weighs {member.vnodes}, and {'has' if state.in_ring(node_id) else 'lacks'} slots"
         for host in world.hosts.values():
-            if host.alive and host.node is not None and host.node.control.applied != world.log.last:
+            if not host.left and (host.node is None or not host.node.parts.services.running):
+                return f"node {host.number} is restarting"
+            if host.node is not None and host.node.control.applied != world.log.last:
                 return f"node {host.number} has not applied the whole log"
         return ""
 

@@ -89,6 +89,7 @@ class TransferLoad:
             if finished:
                 return
             finished = True
+            connection.close()
             if reply is None or isinstance(reply, Exception):
                 world.trace(f"{commands[-1][0]!r} at {host.number}: {reply or 'no reply'}")
             else:

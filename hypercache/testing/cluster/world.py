@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
 
 import msgspec
+from twisted.python.failure import Failure
 
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.commands import AddMember
 from hypercache.cluster_state.sharding import anchor_slot
 from hypercache.cluster_state.state import NodeKind
 from hypercache.config import Settings, load_settings
+from hypercache.plugin_loader import Plugins
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.ring import SlotTable
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing.cluster.host import Host
@@ -20,8 +22,6 @@ from hypercache.testing.cluster.raft_log import SimulatedLog
 from hypercache.testing.cluster.wires import Wires
 from hypercache.testing.sim.clock import HeapClock
 from hypercache.wire import Capability
-
-_GOODBYE_SECONDS: Final = 2.0
 
 
 class World:
@@ -31,7 +31,15 @@ class World:
     for all nodes, each ``section.key=value``.
     """
 
-    def __init__(self, seed: int, weights: Sequence[int], ahead: Sequence[float], overrides: Iterable[str] = ()) -> None:
+    def __init__(
+        self,
+        seed: int,
+        weights: Sequence[int],
+        ahead: Sequence[float],
+        overrides: Iterable[str] = (),
+        plugins: Plugins | None = None,
+    ) -> None:
+        self.plugins = plugins or Plugins()
         self.seed = seed
         self.random = random.Random(seed)
         self.clock = HeapClock(1000.0)  # the true time
@@ -47,7 +55,8 @@ class World:
         self._table: SlotTable | None = None
         self._table_of: object = None
         self.founders = {number: _founder(self.hosts[number], vnodes, self.settings) for number, vnodes in enumerate(weights, 1)}
-        self.log.found(list(self.founders.values()), self.settings.replication.replicas)
+        level = self.settings.cluster.max_feature_level or FEATURE_LEVEL
+        self.log.found(list(self.founders.values()), self.settings.replication.replicas, level)
         self.founded = self.log.last  # the last entry before the nodes first start
 
     def start(self) -> None:
@@ -89,9 +98,11 @@ class World:
         """Shut down a removed node gracefully."""
         self.trace(f"node {host.number} has left")
         host.left = True
-        assert host.node is not None
-        host.node.cluster_port.leave()
-        self.clock.schedule(_GOODBYE_SECONDS, host.die)
+        host.stop(durable=False)
+
+    def fail(self, failure: Failure) -> None:
+        """End the run with an error that a Deferred would swallow."""
+        self.clock.schedule(0.0, failure.raiseException)
 
     def command_failed(self, command: str, failure: Exception) -> None:
         """End the run because a command raised an exception."""
@@ -109,7 +120,7 @@ class World:
 
 
 def _founder(host: Host, vnodes: int, settings: Settings) -> AddMember:
-    capabilities = int(CAPABILITIES) | (int(Capability.RELAY) if settings.cluster.relay else 0)
+    capabilities = int(CAPABILITIES | Capability.CUCKOO_FILTERS) | (int(Capability.RELAY) if settings.cluster.relay else 0)
     return AddMember(
         host.number, host.address, NodeKind.CACHE, capabilities, f"n{host.number}", host.address, boot=1, vnodes=vnodes
     )

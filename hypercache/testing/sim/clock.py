@@ -196,6 +196,12 @@ class NodeClock:
         """Return the pending timers."""
         return list(self._timers.values())
 
+    def callInThread(self, function: Callable[..., Any], *args: Any) -> None:
+        """Run a thread's work, or the delivery of its result, as the next event."""
+        self.callLater(0, function, *args)
+
+    callFromThread = callInThread
+
     def jump(self, amount: float) -> None:
         """Move the clock forward or back by ``amount`` seconds."""
         self._base += amount
@@ -252,6 +258,29 @@ class NodeClock:
             return
         del self._timers[id(timer)]
         timer.fire()
+
+
+@implementer(IReactorTime)
+class WorkClock:
+    """The clock of work that takes time: each reading costs ``step`` seconds. The work's next delayed call is late by as much."""
+
+    def __init__(self, clock: NodeClock, step: float) -> None:
+        self._clock = clock
+        self._step = step
+        self._now = clock.seconds()
+
+    def seconds(self) -> float:
+        """Return the time that the work has reached."""
+        self._now = max(self._now, self._clock.seconds()) + self._step
+        return self._now
+
+    def callLater(self, delay: float, callable: Callable[..., Any], *args: Any, **kw: Any) -> Timer:  # noqa: A002
+        """Schedule a call ``delay`` seconds after that time."""
+        return self._clock.callLater(delay + max(0.0, self._now - self._clock.seconds()), callable, *args, **kw)
+
+    def getDelayedCalls(self) -> list[Timer]:
+        """Return the node's pending timers."""
+        return self._clock.getDelayedCalls()
 
 
 def _checked(delay: float) -> float:

@@ -319,6 +319,9 @@ def test_a_successor_that_was_down_during_the_failover_discards_a_stale_write(sh
     bank = Bank(sharding)
     bank.world.hosts[bank.second].die(durable=True)
     bank.until(lambda: not bank.state.members[bank.second].is_alive, step=0.1)
+    # The primary may have to catch up in that failover. Then it would not be the primary when it fails.
+    bank.until(lambda: bank.state.failovers[bank.second].is_agreed)
+    await_in_sync(bank, bank.first, bank.third)
     fail_with_a_stale_write(bank)
     bank.world.hosts[bank.second].start()
     bank.until(lambda: not bank.state.members[bank.first].is_alive, step=0.1)

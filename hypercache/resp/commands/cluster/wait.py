@@ -226,7 +226,7 @@ def _least(results: list[Copies]) -> Copies:
 
 
 def _sync_log(server: ServerContext, done: Callable[[bool], None]) -> None:
-    if server.saving is None:
+    if server.saving is None or server.saving.mode != "log":
         done(False)
     else:
         server.saving.sync(done)

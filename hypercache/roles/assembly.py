@@ -1,0 +1,276 @@
+"""Builds a cache node. Production, the simulator and the tests all call `assemble_node`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import ensureDeferred
+
+from hypercache.changes.dispatcher import Changes
+from hypercache.cluster.links.peer_links import PeerLinks
+from hypercache.cluster.nodes.history import founding_wait
+from hypercache.cluster_state.machine import ControlMachine
+from hypercache.interfaces import ILoader
+from hypercache.net.resp_server.protocol import ClientFactory
+from hypercache.net.resp_server.redis_cluster_port import RedisClusterFactory
+from hypercache.resp import ServerContext
+from hypercache.resp.context import Services
+from hypercache.roles.drain import Drain
+from hypercache.roles.environment import NodeEnvironment, StorePersistence
+from hypercache.roles.maintenance import Maintenance
+from hypercache.roles.ordered_services import OrderedServices, Step
+from hypercache.roles.wiring.client_port import connect_scripts, make_client_factory, make_server, share_parameters
+from hypercache.roles.wiring.cluster_port import ClusterPort
+from hypercache.roles.wiring.compiled_paths import CompiledPaths
+from hypercache.roles.wiring.consensus import RaftWiring
+from hypercache.roles.wiring.keyspace import make_keyspace
+from hypercache.roles.wiring.routing import RoutingWiring
+from hypercache.roles.wiring.sharding import ShardingWiring
+from hypercache.roles.wiring.stats import NodeStats, ProcessStats
+from hypercache.roles.wiring.storage_tier import StorageTier
+from hypercache.storage_tier.loading.loaders import loader_named
+from hypercache.storage_tier.loading.read_through import OriginSource
+from hypercache.store import Keyspace, Store
+from hypercache.wire import Capability
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from twisted.application.service import Service
+    from twisted.internet.defer import Deferred
+
+
+@dataclass
+class DataParts:
+    """The stores, their files and their replication."""
+
+    keyspace: Keyspace
+    persistence: StorePersistence
+    sharding: ShardingWiring
+
+
+@dataclass
+class ClusterParts:
+    """The Raft group, the cluster port, and the routing of commands over it."""
+
+    consensus: RaftWiring
+    port: ClusterPort
+    routing: RoutingWiring
+
+
+@dataclass
+class ServerParts:
+    """The client port, its statistics, and the sources of missing keys."""
+
+    clients: ClientFactory  # its `server` is the context that commands run in
+    process: ProcessStats
+    paths: CompiledPaths
+    stats: NodeStats
+    tier: StorageTier | None
+    loading: OriginSource | None
+
+
+@dataclass
+class NodeParts:
+    """A node that is ready to start."""
+
+    data: DataParts
+    cluster: ClusterParts
+    server: ServerParts
+    maintenance: Maintenance
+    drain: Drain
+    services: OrderedServices
+
+
+def assemble_node(env: NodeEnvironment) -> NodeParts:
+    """Build a node. Raises ConfigurationError if the settings conflict, and StorageError if its files are unusable."""
+
+    # Each part is built from the earlier ones. These two requests go to later ones, and are made only by a running node.
+    def after_bulk(store: Store, done: Callable[[str | None], None]) -> None:
+        cluster.routing.replica_acks.after_bulk(store, done)
+
+    def close_clients() -> Deferred[None]:
+        return ensureDeferred(drain.close_clients())
+
+    data = _build_data(env, PeerLinks(), ControlMachine(), after_bulk)
+    cluster = _build_cluster(env, data, close_clients)
+    server = _build_server(env, data, cluster)
+    control = cluster.consensus.control
+    maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
+    maintenance.tick.subscribe(cluster.routing.maintain)
+    drain = Drain(env, data.sharding, control, server.clients, data.persistence)
+    services = OrderedServices("node", *_services(env, data, cluster, server, maintenance), drain)
+    return NodeParts(data, cluster, server, maintenance, drain, services)
+
+
+def _services(
+    env: NodeEnvironment, data: DataParts, cluster: ClusterParts, server: ServerParts, maintenance: Maintenance
+) -> Iterator[Service]:
+    """Yield the services in the order in which they start. They stop in reverse order, after `Drain`."""
+    ports, port, consensus = env.ports, cluster.port, cluster.consensus
+
+    async def open_client_ports() -> None:
+        await ports.listen("resp", server.clients)
+        await ports.listen_for_cluster_clients(RedisClusterFactory(server.clients), port.withdraw_cluster_client_address)
+
+    if server.tier is not None:
+        yield Step("storage tier", server.tier.start, server.tier.stop)
+    if server.loading is not None:
+        yield Step("loader", server.loading.attach)
+    # Clients get LOADING while the stores are read. `Drain` closes these ports.
+    yield Step("client ports", open_client_ports)
+    yield Step("stores", data.persistence.start, data.persistence.stop)
+    if server.loading is not None:
+        # The stores must not change after their files are closed.
+        yield Step("loads in progress", stop=server.loading.stop)
+    yield Step("tracer", stop=env.tracer.stop)
+    # Peers see this node only after its stores are read. The port opens first, because the node advertises its address.
+    yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
+    yield Step("membership", lambda: port.join(ports.host_of("cluster"), *ports.advertised_addresses()), port.leave)
+    yield Step("consensus", consensus.start, consensus.stop)
+    yield Step("fences", stop=cluster.routing.stop)
+    yield Step("quorum stores", stop=data.sharding.quorum.stop)
+    yield maintenance
+    yield Step("memory baseline", server.process.begin)
+    yield Step("founding", lambda: consensus.control.founding_decided)
+
+
+def _build_data(
+    env: NodeEnvironment,
+    links: PeerLinks,
+    applied: ControlMachine,
+    after_bulk: Callable[[Store, Callable[[str | None], None]], None],
+) -> DataParts:
+    settings, identity = env.settings, env.identity
+    keyspace = make_keyspace(settings, identity.node_id, env.policies, env.rng, int(env.wall() * 1000))
+    changes = Changes(keyspace, env.reactor)
+    persistence = env.persistence(keyspace, changes, after_bulk)
+    sharding = ShardingWiring(
+        settings,
+        identity,
+        keyspace,
+        reactor=env.reactor,
+        tracer=env.tracer,
+        alone=not (settings.cluster.join or identity.clustered or founding_wait(settings, identity)),
+        epochs=persistence.levels,
+        report_failure=env.command_failed,
+        wall=env.wall,
+        links=links,
+        control_machine=applied,
+        changes=changes,
+        log=persistence,
+    )
+    return DataParts(keyspace, persistence, sharding)
+
+
+def _build_cluster(env: NodeEnvironment, data: DataParts, close_clients: Callable[[], Deferred[None]]) -> ClusterParts:
+    sharding = data.sharding
+    consensus = RaftWiring(
+        env.settings,
+        sharding,
+        env.policies,
+        env.plugins.resolvers,
+        reactor=env.reactor,
+        rng=env.rng,
+        wall=env.wall,
+        make_control=lambda machine: env.control_plane(machine, sharding, close_clients),
+    )
+    control = consensus.control
+    port = env.cluster_port(
+        data.keyspace,
+        links=sharding.links,
+        control=control,
+        replication=sharding.replication,
+        applier=sharding.applier,
+        on_peer_clock=sharding.clock_skew.on_peer_clock,
+        capabilities=Capability.CUCKOO_FILTERS,
+    )
+    port.busy.on_busy.subscribe(control.member_busy)
+    sharding.report_to(control, port)
+    routing = RoutingWiring(
+        env.settings,
+        data.keyspace,
+        sharding,
+        control,
+        consensus.stores,
+        port,
+        consensus.barrier,
+        reactor=env.reactor,
+        tracer=env.tracer,
+        wall=env.wall,
+        own_addresses=env.ports.advertised_addresses,
+    )
+    return ClusterParts(consensus, port, routing)
+
+
+def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) -> ServerParts:
+    keyspace, replication = data.keyspace, data.sharding.replication
+    consensus, routing = cluster.consensus, cluster.routing
+    clients = make_client_factory(env, after_feed=replication.changes.dispatch_if_changed)
+    process = ProcessStats(keyspace, clients)
+    paths = CompiledPaths(env.ports, cluster.port.peers)
+    stats = NodeStats(
+        env,
+        keyspace,
+        clients,
+        replication,
+        cluster.port,
+        consensus.control,
+        persistence=data.persistence.stats,
+        sections={"quorum": data.sharding.quorum.stats, "plugins": env.stopwatch.stats, "paths": paths.stats},
+    )
+    sections = {
+        "replication": stats.replication,
+        "raft": stats.raft,
+        "persistence": data.persistence.stats,
+        "cluster": lambda: {"cluster_enabled": 1},
+        **routing.sections,
+    }
+    services = routing.services | Services(
+        members=consensus.members, libraries=consensus.libraries, saving=data.persistence, wall=lambda: int(env.wall() * 1_000_000)
+    )
+    server = make_server(env, clients, keyspace, process, sections, **services)
+    share_parameters(env, server, cluster.port)
+    connect_scripts(server, replication.changes, env.reactor, env.script_clock)
+    consensus.serve(server)
+    routing.serve(server)
+    tier, loading = _build_tier(env, data.sharding, server), _build_loading(env, data.sharding, server)
+    paths.add_clients(server)
+    paths.add_replication(keyspace, replication.replicator)
+    return ServerParts(clients, process, paths, stats, tier, loading)
+
+
+def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerContext) -> StorageTier | None:
+    if env.settings.persistence.mode != "storage":
+        return None
+    tier = StorageTier(
+        env.settings,
+        sharding.keyspace,
+        sharding.replication.changes,
+        state=lambda: sharding.control_machine.state,
+        link_to=sharding.links.link_to,
+        reactor=env.reactor,
+    )
+    server.sections["storage"] = tier.stats
+    sharding.attach_tier(tier)
+    return tier
+
+
+def _build_loading(env: NodeEnvironment, sharding: ShardingWiring, server: ServerContext) -> OriginSource | None:
+    settings = env.settings
+    loader = loader_named(settings, env.plugins.loaders, env.reactor)
+    if loader is None:
+        return None
+    loading = OriginSource(
+        env.stopwatch.watched(ILoader, loader, settings.loading.loader),
+        settings.loading,
+        keyspace=sharding.keyspace,
+        clock=env.reactor,
+        wall=env.wall,
+        rng=env.rng,
+        changed=sharding.replication.changes.schedule_dispatch,
+    )
+    server.sections["loading"] = loading.stats
+    return loading

@@ -1,0 +1,72 @@
+"""The files of a simulated node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, succeed
+
+from hypercache.persistence.overrides import OverridesFile, SavedOverrides
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.testing.cluster.host import Host
+    from hypercache.testing.sim.clock import NodeClock
+
+
+class SimulatedPersistence:
+    """Keeps a node's stores on its `HostDisk` (`hypercache.roles.environment.StorePersistence`). It takes no snapshots."""
+
+    mode = "none"
+    fault = ""
+    last_save_ms = 0
+    saving = False
+
+    def __init__(self, host: Host, clock: NodeClock) -> None:
+        self.levels = disk = host.disk
+        self.unsaved_since, self.log_ends, self.sync = disk.unsaved_since, disk.log_ends, disk.sync
+        self.discards_at_stop = False
+        self._host = host
+        self._clock = clock
+
+    def start(self) -> Deferred[None]:
+        """Load the stores."""
+        node = self._host.node
+        assert node is not None
+        self._host.disk.load(node.keyspace, node.sharding.quorum, self._clock)
+        return succeed(None)
+
+    def stop(self) -> Deferred[None]:
+        """Wait until all changes are durable."""
+        stopped: Deferred[None] = Deferred()
+        self.sync(lambda _: stopped.callback(None))
+        return stopped
+
+    def save(self, done: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
+        """Raise, because the commands refuse snapshots in this mode."""
+        raise NotImplementedError
+
+    def shutdown(self, save: bool | None) -> None:
+        """Stop the node."""
+        self.discards_at_stop = save is False
+        self._clock.callLater(0, self._host.stop)
+
+    def stats(self) -> dict[str, str | int | float]:
+        """Return the persistence section of INFO."""
+        return {"loading": 0, "hypercache_persistence_mode": self.mode}
+
+
+class MemoryOverrides(OverridesFile):
+    """Keeps the values from CONFIG SET across restarts."""
+
+    def __init__(self) -> None:
+        self._saved = SavedOverrides()
+
+    def load(self) -> SavedOverrides:
+        """Return what was last saved."""
+        return self._saved
+
+    def save(self, saved: SavedOverrides) -> None:
+        """Replace it."""
+        self._saved = saved
