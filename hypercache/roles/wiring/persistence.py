@@ -110,14 +110,15 @@ class LocalPersistence:
         self._load_seconds = 0.0
         self._save_at_stop: bool | None = None
         self._steps: Iterator[None] = iter(())
+        self._is_stopped = False
 
     # Start
 
     def start(self) -> Deferred[None]:
         """Load the saved data. Clients get `LOADING` meanwhile.
 
-        The Deferred fires when the stores are loaded and changes are being persisted. It fails with StorageError if the data is
-        corrupt, and with ConfigurationError if it belongs to another node.
+        The Deferred fires when the stores are loaded and changes are being persisted, or after `stop`. It fails with
+        StorageError if the data is corrupt, and with ConfigurationError if it belongs to another node.
         """
         for path in map(self._directory.with_name, _REDIS_FILES):
             if path.exists():
@@ -158,6 +159,10 @@ class LocalPersistence:
 
     def _load(self, disk: Disk, loaded: Deferred[None]) -> None:
         """Load for one time slice, then reschedule or finish."""
+        if self._is_stopped:
+            # An incomplete recovery must not repair the files or begin a segment.
+            loaded.callback(None)
+            return
         try:
             if _as_storage_error(self._load_slice):
                 self._reactor.callLater(0, self._load, disk, loaded)
@@ -277,6 +282,7 @@ class LocalPersistence:
     def stop(self) -> Deferred[None]:
         """Write the remaining changes and close the files. The stores must not change after this call."""
         stopped: Deferred[None] = Deferred()
+        self._is_stopped = True
         self._check.stop()
         saver, wanted = self._saver, self._save_at_stop
         if saver is None:
