@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from hypercache.config import Settings
 from hypercache.net.metrics import MessageMetrics
@@ -14,9 +15,6 @@ from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.tracing import Tracer
 from hypercache.store import Keyspace
 from hypercache.wire import Message
-
-if TYPE_CHECKING:
-    from twisted.internet.interfaces import IReactorTime
 
 
 class Services(msgspec.Struct, frozen=True):

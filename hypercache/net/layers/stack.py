@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 from zope.interface import implementer
 
 from hypercache.errors import WireError
@@ -14,7 +15,6 @@ from hypercache.interfaces import IFrameLayer
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from twisted.internet.interfaces import IReactorTime
 
 Frame = tuple[int, bytes]
 """Type and payload."""
