@@ -15,6 +15,8 @@ ROOT = Path(__file__).parents[1]
 PURE = {
     *("wire", "raft", "ring", "cluster_state", "store", "changes", "resp"),
     *("replication.quorum.model", "replication.stream.feed", "replication.stream.backfill", "replication.stream.full_copy"),
+    *(f"replication.stream.{name}" for name in ("background", "flushes", "recipient", "request_writer", "retries")),
+    *("replication.stream.unit_feed", "replication.stream.outgoing_unit"),
     *("replication.sync.pulls", "replication.sync.diff", "replication.sync.record_packer", "replication.sync.rate_limit"),
     *("replication.send_window", "proxy.near_cache.entries"),
 }

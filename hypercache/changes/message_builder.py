@@ -150,19 +150,19 @@ class RequestBuilder:
     Args:
         extended: the peer speaks version 0x02 and gets stamps. A base peer gets unstamped messages.
         max_frame: the largest payload that the peer accepts, in bytes.
+        reference_to: returns a reference to a value that the peer sent and still retains, or None.
 
     Attributes:
         oversized: number of records too large for the peer's frames. The peer is sent a deletion instead.
-        reference_to: returns a reference to a value that the peer sent and still retains, or None. Unset while the peer is offline.
     """
 
     __slots__ = ("extended", "max_frame", "oversized", "reference_to")
 
-    def __init__(self, *, extended: bool, max_frame: int) -> None:
+    def __init__(self, *, extended: bool, max_frame: int, reference_to: Callable[[bytes], bytes | None] | None = None) -> None:
         self.extended = extended
         self.max_frame = max_frame
         self.oversized = 0
-        self.reference_to: Callable[[bytes], bytes | None] | None = None
+        self.reference_to = reference_to
 
     def floor(self, store: SourceStore, number: int, flags: int = 0) -> EncodedRequest:
         """Return the request that replicates a store's floor. For extended peers only."""

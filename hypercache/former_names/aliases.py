@@ -7,6 +7,7 @@ from importlib import import_module
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.former_names.adapters import ADAPTERS
 from hypercache.former_names.attributes import ATTRIBUTES
 from hypercache.former_names.members import RENAMED
 from hypercache.former_names.parameters import PARAMETERS
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from types import ModuleType
 
-WITH_ALIASES: Final = frozenset(f"hypercache.{name}" for name in (*RENAMED, *ATTRIBUTES, *PARAMETERS))
+WITH_ALIASES: Final = frozenset(f"hypercache.{name}" for name in (*RENAMED, *ATTRIBUTES, *PARAMETERS, *ADAPTERS))
 """The modules that need `add_aliases`."""
 
 
@@ -53,6 +54,8 @@ def add_aliases(module: ModuleType) -> None:
         for former, current in attributes.items():
             alias = MethodAlias if callable(getattr(owner, current, None)) else AttributeAlias
             setattr(owner, former, alias(current, parameters.get(f"{class_name}.{former}")))
+    if name in ADAPTERS:
+        ADAPTERS[name](module)
     if renamed:
         _add_lookup(module, renamed, parameters)
 

@@ -226,17 +226,18 @@ ATTRIBUTES: Final = {
             "answered": "on_response",
             "can_tell_beside": "can_send_background",
             "can_tell_changes": "can_send_changes",
+            "full": "recipient.on_full",
             "has_beside": "has_background",
             "has_untold": "has_unsent",
             "hurry": "retry_now",
             "is_level": "is_in_sync",
+            "is_resyncing": "recipient.is_resyncing",
             "left_behind": "incomplete_flushes",
             "next_beside": "next_background",
             "owe": "add_backfill",
             "setbacks": "failures",
             "tell_floors": "send_floors",
         },
-        "Sent": {"owed": "backfill", "run": "batch"},
     },
     "replication.stream.handler": {"ReplicateHandler": {"store_of_stranger": "store_of_non_member"}},
     "replication.stream.peer_feed": {"PeerFeed": {"answered": "on_response"}},
@@ -253,6 +254,7 @@ ATTRIBUTES: Final = {
             "turned": "on_iteration_end",
         }
     },
+    "replication.stream.request_writer": {"Sent": {"owed": "backfill", "run": "batch"}},
     "replication.sync.anti_entropy": {
         "AntiEntropy": {
             "answer_digests": "compare_digests",

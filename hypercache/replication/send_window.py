@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 if TYPE_CHECKING:
-    from hypercache.replication.stream.feed import Sent
+    from hypercache.replication.stream.request_writer import Sent
 
 
 class _Sized(Protocol):

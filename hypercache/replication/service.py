@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.config import ReplicationSettings
     from hypercache.net.tracing import Tracer
+    from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace
 
@@ -77,11 +78,11 @@ class Replication:
         state: Callable[[], ControlState] = ControlState,
         log: LocalLog | None = None,
     ) -> None:
-        def make_feed(extended: bool) -> Feed:
+        def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
             if extended:
-                return UnitFeed(keyspace.stores, max_frame=max_frame, **limits)
-            return Feed(extended=False, max_frame=max_frame, **limits)
+                return UnitFeed(keyspace.stores, max_frame=max_frame, recipient=recipient, **limits)
+            return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
 
         skew_max_ms = int(settings.clock_skew_max * 1000)
         self._keyspace = keyspace
@@ -94,7 +95,7 @@ class Replication:
             ring or full_mesh,
             clock=clock,
             wall=wall,
-            make_feed=make_feed,
+            new_feed=new_feed,
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=skew_max_ms,
             tracer=tracer,

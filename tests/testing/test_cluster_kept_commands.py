@@ -76,7 +76,7 @@ def test_each_value_of_a_command_gets_to_its_key(cluster):
 def test_referenced_value_is_recorded_as_a_base_for_deltas(cluster):
     cluster.ask(ASKED, b"SET", cluster.key, VALUE)
     feed = cluster.node(PRIMARY).sharding.replication.replicator.feeds[ASKED]
-    assert feed._acknowledged.of("default", cluster.key) == cluster.copies(cluster.key)[2]
+    assert feed.writer.versions.of("default", cluster.key) == cluster.copies(cluster.key)[2]
 
 
 def test_hash_collision_is_not_treated_as_a_reference(cluster, monkeypatch):

@@ -70,7 +70,6 @@ class PeerFeed:
     def follow(self, link: PeerLink) -> None:
         """Start sending over a link."""
         self.link = link
-        self.feed.framer.reference_to = link.kept.reference_to
         if isinstance(self.feed, UnitFeed):
             self.feed.supported = bool(link.capabilities & Capability.UNITS)
             self.feed.frame_bytes = link.longest[ReplicateData.TYPE]
@@ -84,7 +83,6 @@ class PeerFeed:
     def leave(self) -> None:
         """Stop sending over the current link."""
         link, self.link = self.link, None
-        self.feed.framer.reference_to = None
         if link is not None:
             link.unregister_producer(self._producer)
         self._end_stream()

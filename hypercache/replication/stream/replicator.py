@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -22,8 +21,8 @@ from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
-from hypercache.replication.stream.feed import Sent
 from hypercache.replication.stream.peer_feed import PeerFeed
+from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
 from hypercache.wire import Capability, NodeType
@@ -40,6 +39,7 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.replication.stream.backfill import Backfill
     from hypercache.replication.stream.feed import Feed
+    from hypercache.replication.stream.recipient import Recipient
     from hypercache.ring import Replicas, View
     from hypercache.store import Keyspace, Store
     from hypercache.wire.extension import Trace
@@ -81,7 +81,7 @@ class RingReplicator(Sink):
     member may have lost its data, `on_sync_needed` starts a sync.
 
     Args:
-        make_feed: creates a feed. Its argument says whether the peer is extended.
+        new_feed: creates a feed. Its first argument says whether the peer is extended.
         replicas: the default replication factor; 0 for the length of the ring's replica lists.
         skew_max_ms: an error is logged for a peer whose clock is further ahead than this.
         tracer: tracks which changes are traced; None if tracing is off.
@@ -106,7 +106,7 @@ class RingReplicator(Sink):
         *,
         clock: IReactorTime,
         wall: Callable[[], float],
-        make_feed: Callable[[bool], Feed],
+        new_feed: Callable[[bool, Recipient], Feed],
         replicas: int = REPLICAS_COUNT,
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
@@ -122,7 +122,7 @@ class RingReplicator(Sink):
         self.changes = changes
         self._clock = clock
         self._wall = wall
-        self._make_feed = make_feed
+        self._new_feed = new_feed
         self._replicas = replicas
         self._skew_max_ms = skew_max_ms
         self._peers: dict[int, PeerFeed] = {}
@@ -278,7 +278,7 @@ class RingReplicator(Sink):
     def unit_feed(self, node_id: int) -> UnitFeed | None:
         """Return the feed of a member that may be promoted and gets whole units, otherwise None."""
         feed = self._promotable_feeds().get(node_id)
-        return feed if feed is not None and feed.sends_units and feed.needs_whole_units() else None
+        return feed if feed is not None and feed.sends_units and feed.recipient.needs_whole_units() else None
 
     def queued_positions(self) -> dict[int, int]:
         """Return, by member that may be promoted, the position that covers all changes so far (`UnitFeed.queued_position`)."""
@@ -522,8 +522,8 @@ class RingReplicator(Sink):
                 if positions is None and not is_suspended:
                     positions = self.next_round()
                 more |= peer.send(stores, now_ms, positions)
-            elif feed.holds is not None and feed.is_in_sync:
-                feed.holds = None
+            elif feed.checks_keys and feed.is_in_sync:
+                feed.checks_keys = False
             if isinstance(feed, UnitFeed):
                 more |= feed.resume_units()
             if feed.retry_at_ms:
@@ -545,22 +545,12 @@ class RingReplicator(Sink):
         return int(self._wall() * 1000)
 
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
-        feed = self._make_feed(extended)
-        if extended:
-            feed.full = partial(self.evict_for, node_id)
-        if isinstance(feed, UnitFeed):
-            feed.is_resyncing = lambda: self.is_resyncing(node_id)
-            feed.needs_whole_units = partial(self._needs_whole_units, node_id)
+        feed = self._new_feed(extended, _RingMember(self, self._keyspace, node_id, extended=extended))
         return PeerFeed(node_id, feed, self, schedule_flush=self.poke, settled=self._settled, now_ms=self._now_ms)
-
-    def _needs_whole_units(self, node_id: int) -> bool:
-        link = self.link_to(node_id)
-        greeting = None if link is None else link.greeting
-        return greeting is not None and greeting.has_large_units and node_id in self.ring.committed.live
 
     def _settled(self, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
-        if self._waiting or feed.holds is not None or feed.overflowed or not feed.is_idle:
+        if self._waiting or feed.checks_keys or feed.overflowed or not feed.is_idle:
             self.poke()
 
     def _peer_of(self, node_id: int) -> PeerFeed:
@@ -581,7 +571,7 @@ class RingReplicator(Sink):
             if node_id not in held and peer.link is None:
                 del self._peers[node_id]
             elif not peer.feed.is_in_sync:
-                peer.feed.holds = partial(self._needs_key, node_id)
+                peer.feed.checks_keys = True
         committed = self.ring.committed
         was_in_sync, self._is_in_sync = self._is_in_sync, committed.own_id in committed.live
         if self._is_in_sync and not was_in_sync:
@@ -590,16 +580,6 @@ class RingReplicator(Sink):
                 peer.feed.retry_now(self._now_ms())
                 self.confirm_in_sync(node_id)
         self.poke()
-
-    def _needs_key(self, node_id: int, name: str, key: bytes) -> bool:
-        view = self.ring.view.of(name)
-        store = self._keyspace.stores[name]
-        count = self.replicas_of(store)
-        slot = slot_of(key)
-        if node_id not in view.targets(slot, count):
-            return False
-        # A key that is missing because this node dropped its slot must not be replicated as a deletion.
-        return view.holds(slot, count) or store.record(key) is not None or bool(store.tombstone(key))
 
     def _trace(self, store: Store, key: bytes, trace: Trace) -> None:
         """Attach a trace to the change for members that support tracing. A trace that may not propagate further ends here."""
@@ -651,3 +631,39 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> Mapping
             group = found[targets] = {}
         group[key] = change
     return found
+
+
+class _RingMember:
+    """The `Recipient` of one of a replicator's feeds."""
+
+    def __init__(self, replicator: RingReplicator, keyspace: Keyspace, node_id: int, *, extended: bool) -> None:
+        self._replicator = replicator
+        self._keyspace = keyspace
+        self._node_id = node_id
+        self._extended = extended
+
+    def needs_key(self, store: str, key: bytes) -> bool:
+        view = self._replicator.ring.view.of(store)
+        source = self._keyspace.stores[store]
+        count = self._replicator.replicas_of(source)
+        slot = slot_of(key)
+        if self._node_id not in view.targets(slot, count):
+            return False
+        # A key that is missing because this node dropped its slot must not be replicated as a deletion.
+        return view.holds(slot, count) or source.record(key) is not None or bool(source.tombstone(key))
+
+    def needs_whole_units(self) -> bool:
+        link = self._replicator.link_to(self._node_id)
+        greeting = None if link is None else link.greeting
+        return greeting is not None and greeting.has_large_units and self._node_id in self._replicator.ring.committed.live
+
+    def is_resyncing(self) -> bool:
+        return self._replicator.is_resyncing(self._node_id)
+
+    def reference_to(self, value: bytes) -> bytes | None:
+        peer = self._replicator.peers.get(self._node_id)
+        return None if peer is None or peer.link is None else peer.link.kept.reference_to(value)
+
+    def on_full(self, store: str, count: int) -> None:
+        if self._extended:
+            self._replicator.evict_for(self._node_id, store, count)

@@ -12,58 +12,29 @@ from __future__ import annotations
 import sys
 from collections import deque
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-import msgspec
-
-from hypercache.changes.message_builder import EncodedRequest, records_request
+from hypercache.changes.message_builder import EncodedRequest
 from hypercache.changes.outbox import COPIED, Change
-from hypercache.changes.record_batches import encode_records_batch
-from hypercache.changes.stamps import milliseconds_of
-from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT, UnitHead, commit_request
-from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
-from hypercache.replication.stream.feed import Batch, Feed, Sent, is_full, is_retryable, is_success
+from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
+from hypercache.limits import UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
+from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
+from hypercache.replication.stream.outgoing_unit import OutgoingUnit
+from hypercache.replication.stream.retries import backoff_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from hypercache.replication.stream.request_writer import Batch, Sent
     from hypercache.store import Store
     from hypercache.wire import Message
     from hypercache.wire.parts import Payload
-
-    Keys = list[tuple[bytes, Change]]
-
-_COMMIT_BYTES: Final = 512
-"""Maximum size of a commit, excluding its batch."""
 
 
 class _Mode(Enum):
     UNITS = auto()
     SINGLE = auto()  # a unit is impossible
     DRAINING = auto()  # the next unit waits for the responses to single changes, which may need a retry
-
-
-class _Unit(msgspec.Struct):
-    """A unit that was built in Python and is not acknowledged yet."""
-
-    position: int
-    first: int  # the first request number
-    keys: dict[str, Keys]
-    floors: dict[str, int]
-    requests: deque[EncodedRequest]  # those not sent yet
-    max_bytes: int
-    max_parts: int
-    size: int = 0
-    singles: list[tuple[str, bytes, EncodedRequest]] = []  # the keys that have a part of their own
-    fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
-
-    @property
-    def next_number(self) -> int:
-        return self.first + len(self.requests)
-
-    def add(self, request: EncodedRequest) -> None:
-        self.requests.append(request)
-        self.size += len(request.payload)
 
 
 class UnitFeed(Feed):
@@ -75,8 +46,6 @@ class UnitFeed(Feed):
     Attributes:
         supported: whether the member's release accepts units.
         frame_bytes: the largest payload that the link does not fragment.
-        is_resyncing: returns True while anti-entropy sends the member the changes that an overflow dropped.
-        needs_whole_units: returns True if the member is connected, may be promoted and accepts units of any size.
         fallbacks: how often a unit was impossible.
     """
 
@@ -85,15 +54,13 @@ class UnitFeed(Feed):
         self.supported = False
         self.frame_bytes = self.framer.max_frame
         self.fallbacks = 0
-        self.is_resyncing: Callable[[], bool] = bool
-        self.needs_whole_units: Callable[[], bool] = bool
         self._stores = stores
         self._mode = _Mode.UNITS
         # Whether a unit is due even without changes.
         self._wants_unit = False
         # The unacknowledged units by position, except those of the compiled core, and the one that is partly sent.
-        self._units: dict[int, _Unit] = {}
-        self._sending: _Unit | None = None
+        self._units: dict[int, OutgoingUnit] = {}
+        self._sending: OutgoingUnit | None = None
         # Units up to this position have failed, and their keys were queued again.
         self._failed_up_to = 0
         # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
@@ -107,7 +74,7 @@ class UnitFeed(Feed):
     @property
     def is_steady(self) -> bool:
         """Whether nothing is queued, so that the compiled core may send the next unit."""
-        return self.supported and self._mode is _Mode.UNITS and self.is_idle and self.holds is None and not self._resume_ms
+        return self.supported and self._mode is _Mode.UNITS and self.is_idle and not self.checks_keys and not self._resume_ms
 
     @property
     def is_behind(self) -> bool:
@@ -118,7 +85,7 @@ class UnitFeed(Feed):
     def is_confirmed(self) -> bool:
         """Whether the member has acknowledged every change that was queued for it."""
         is_acknowledged = self.window.last_sent in (0, self.window.last_confirmed)
-        return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self._floors)
+        return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self.floors.queued)
 
     @property
     def has_bulk(self) -> bool:
@@ -131,11 +98,11 @@ class UnitFeed(Feed):
     def queued_position(self) -> int:
         """The lowest position of a unit that has, or builds on, all changes queued so far."""
         window = self.window
-        return max(window.last_sent, window.last_confirmed, self._failed_up_to) + bool(self.outbox.count or self._floors)
+        return max(window.last_sent, window.last_confirmed, self._failed_up_to) + bool(self.outbox.count or self.floors.queued)
 
     def is_delivering(self, position: int) -> bool:
         """Return True if the member has not acknowledged a `queued_position` yet, and can be expected to. One refusal is normal."""
-        is_accepting = self.supported and self._mode is _Mode.UNITS and self._retries <= 1
+        is_accepting = self.supported and self._mode is _Mode.UNITS and self.retries.attempts <= 1
         return is_accepting and self.window.last_confirmed < position and not self.is_in_sync
 
     @property
@@ -144,25 +111,26 @@ class UnitFeed(Feed):
         return self._resume_ms or super().retry_at_ms
 
     @property
-    def _has_changes(self) -> bool:
-        return super()._has_changes or self._sending is not None or (self._wants_unit and self.sends_units)
+    def has_changes(self) -> bool:
+        """Whether changes are queued, or a unit is due or partly sent."""
+        return super().has_changes or self._sending is not None or (self._wants_unit and self.sends_units)
 
     def changed(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> None:
         """Queue changed keys."""
-        self._queue(store, whole, deadlines, discount=self.needs_whole_units())
+        self._queue(store, whole, deadlines, discount=self.recipient.needs_whole_units())
 
     def _queue(
         self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None, *, discount: bool
     ) -> None:
         # The outbox of a member that keeps refusing units must not grow without limit.
-        discount = discount and self.sends_units and self._retries < UNIT_REFUSALS_MAX_COUNT
+        discount = discount and self.sends_units and self.retries.attempts < UNIT_REFUSALS_MAX_COUNT
         if not self.outbox.add(store, whole, deadlines, discount=discount):
-            self._overflow()
+            self.on_overflow()
 
     def resend(self, store: str, keys: Collection[bytes]) -> None:
         """Queue the full records of keys, whatever the member has acknowledged."""
         for key in keys:
-            self._acknowledged.forget(store, key)
+            self.writer.versions.forget(store, key)
         self.outbox.add_copies(store, keys)
 
     def want_unit(self) -> None:
@@ -171,7 +139,7 @@ class UnitFeed(Feed):
 
     def resume_units(self) -> bool:
         """Return to units if the backlog that made them impossible is sent. Returns whether it did."""
-        if self._mode is not _Mode.SINGLE or self.has_unsent or self.overflowed or self.is_resyncing():
+        if self._mode is not _Mode.SINGLE or self.has_unsent or self.overflowed or self.recipient.is_resyncing():
             return False
         self._mode = _Mode.DRAINING
         self._wants_unit = self.wants_acks = True
@@ -189,7 +157,7 @@ class UnitFeed(Feed):
         self._requeue()
         self._resume_ms = 0
         if restarted:
-            self._acknowledged.stamps.clear()
+            self.writer.versions.stamps.clear()
         if not self.supported:
             self._mode = _Mode.UNITS
 
@@ -215,7 +183,7 @@ class UnitFeed(Feed):
         frames: list[Payload] = []
         if unit is None:
             return 0, frames
-        first = self._next = unit.first
+        first = self.writer.number = unit.first
         # An ack request names the store of the last request.
         name = next(iter(unit.keys or self._stores))
         unit.fragmented = {number for number in unit.fragmented if number in self.window.requests}
@@ -226,10 +194,12 @@ class UnitFeed(Feed):
             if unit.fragmented and (operation == UNIT or is_fragmented):
                 break
             if is_fragmented:
-                unit.fragmented.add(self._next)
+                unit.fragmented.add(self.writer.number)
             unit.requests.popleft()
-            self._send(name, b"", EncodedRequest(UNIT if operation == UNIT else PART, unit.position, payload), COPIED, None, frames)
-        unit.first = self._next
+            self.writer.write(
+                name, b"", EncodedRequest(UNIT if operation == UNIT else PART, unit.position, payload), COPIED, None, frames
+            )
+        unit.first = self.writer.number
         if not unit.requests:
             self._sending = None
         return first, frames
@@ -238,70 +208,31 @@ class UnitFeed(Feed):
         if self._mode is _Mode.DRAINING:
             if any(map(_is_single_change, self.window.requests.values())):
                 return False
-            self._mode = _Mode.SINGLE if self._to_retry or self._floors_to_retry else _Mode.UNITS
+            self._mode = _Mode.SINGLE if self.retries.keys or self.retries.floors else _Mode.UNITS
         if self._resume_ms <= now_ms:
             self._resume_ms = 0
-        is_due = bool(self.outbox.count or self._floors or self._wants_unit)
+        is_due = bool(self.outbox.count or self.floors.queued or self._wants_unit)
         return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self.window.is_open
 
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
         stores = self._stores
-        max_bytes, max_parts = (sys.maxsize, sys.maxsize) if self.needs_whole_units() else (UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT)
-        first = reserve(min(len(self.outbox), max_parts) + len(self._floors) + UNIT_GAP_COUNT)
-        floors = {name: stores[name].floor for name in self._floors if name in stores}
-        unit = _Unit(position, first, {}, floors, deque(), max_bytes, max_parts)
-        self._floors.clear()
+        max_bytes, max_parts = (
+            (sys.maxsize, sys.maxsize) if self.recipient.needs_whole_units() else (UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT)
+        )
+        first = reserve(min(len(self.outbox), max_parts) + len(self.floors.queued) + UNIT_GAP_COUNT)
+        unit = OutgoingUnit(position, first, {}, self.floors.pop_all(stores), deque(), max_bytes, max_parts)
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
             name, keys = popped
             if name in stores:
-                unit.keys.setdefault(name, []).extend(keys if self.holds is None else [k for k in keys if self.holds(name, k[0])])
+                needed = [each for each in keys if self.recipient.needs_key(name, each[0])] if self.checks_keys else keys
+                unit.keys.setdefault(name, []).extend(needed)
         self._units[position] = unit
-        for name in unit.floors:
-            unit.add(self.framer.floor(stores[name], unit.next_number, PART))
-        batches: list[tuple[str, bytes]] = []
-        if not all(self._encode(unit, stores[name], keys, now_ms, batches) for name, keys in unit.keys.items()):
+        if not unit.encode(self.writer, stores, now_ms, settled, self.frame_bytes):
             self._put_back(self._units.pop(position))
             self._fall_back()
             return
-        fits = bool(batches) and len(batches[-1][1]) + _COMMIT_BYTES <= self.frame_bytes
-        last_store, last_batch = batches.pop() if fits else ("", b"")
-        for name, batch in batches:
-            unit.add(records_request(name, batch, unit.next_number, PART))
-        latest = max([stores[name].stamp for name in (*unit.keys, *unit.floors)], default=0)
-        head = UnitHead(position, self.window.last_sent, settled, len(unit.requests))
-        unit.add(commit_request(head, milliseconds_of(latest), last_store, last_batch, unit.next_number))
-        while unit.singles:
-            self._note_version(*unit.singles.pop())
-        self._traced.traces.clear()
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
-
-    def _encode(self, unit: _Unit, store: Store, keys: Keys, now_ms: int, batches: list[tuple[str, bytes]]) -> bool:
-        """Add a store's keys to a unit as parts and ``batches``. Returns False if the unit gets too large."""
-        name, versions, traces = store.name, self._acknowledged, self._traced.traces
-        singles = keys
-        if store.conflict_resolver is None and self._batches_fit:
-            unbatched: Any = {**versions.stamps, **traces} if traces else versions.stamps
-            keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
-            singles, start = [], 0
-            while start < len(keys) and unit.size <= unit.max_bytes:
-                batch, batched, individual, start = encode_records_batch(store, keys, start, unbatched)
-                singles += individual
-                if batched:
-                    batches.append((name, batch))
-                    unit.size += len(batch)
-        if len(unit.requests) + len(batches) + len(singles) > unit.max_parts:
-            return False
-        for key, change in singles:
-            base, record = versions.of(name, key), store.record(key)
-            if record is not None and not (base or change.follows) and unit.size + record.size > unit.max_bytes:
-                return False
-            trace = traces.get((name, key))
-            request = self.framer.change(store, key, change, now_ms, unit.next_number, trace=trace, base_stamp=base, flags=PART)
-            if request is not None:
-                unit.add(request)
-                unit.singles.append((name, key, request))
-        return unit.size <= unit.max_bytes
 
     def _fall_back(self) -> None:
         if self.supported and self._mode is not _Mode.SINGLE:
@@ -309,8 +240,9 @@ class UnitFeed(Feed):
             self._resume_ms = 0
             self.fallbacks += 1
 
-    def _overflow(self) -> None:
-        super()._overflow()
+    def on_overflow(self) -> None:
+        """Handle dropped changes (`Feed.on_overflow`). Without them, no unit is complete."""
+        super().on_overflow()
         self._fall_back()
         if self._sending is not None:
             self._requeue()
@@ -321,18 +253,18 @@ class UnitFeed(Feed):
         """Handle a success response."""
         sent = self.window.requests[number]
         if sent.operation not in (UNIT, PART):
-            retries = self._retries
+            retries = self.retries.attempts
             super().acknowledged(number)
             if self.sends_units:
-                self._retries = retries
+                self.retries.attempts = retries
             return
         self.window.pop(number)
         if sent.operation == UNIT and sent.stamp > self._failed_up_to:
             self.window.last_confirmed = max(self.window.last_confirmed, sent.stamp)
-            self._retries = 0
+            self.retries.attempts = 0
             unit = self._units.pop(sent.stamp, None)
             if unit is not None:
-                self._floors_acked.update(unit.floors)
+                self.floors.acknowledged.update(unit.floors)
 
     def on_response(self, number: int, response: Message | None, now_ms: int) -> None:
         """Handle the response to a request. ``response`` is None if none arrived and the outcome is unknown."""
@@ -352,20 +284,20 @@ class UnitFeed(Feed):
         if is_full(response):
             self._report_full(keys)
         # One store that the member cannot accept must not keep it from getting the others.
-        blocks_others = self._retries >= UNIT_REFUSALS_MAX_COUNT and response is not None and len(keys) > 1
+        blocks_others = self.retries.attempts >= UNIT_REFUSALS_MAX_COUNT and response is not None and len(keys) > 1
         if blocks_others or not (response is None or is_retryable(response)):
             self._fall_back()
-        elif self.sends_units and (self._retries or is_full(response)):
+        elif self.sends_units and (self.retries.attempts or is_full(response)):
             # The first retry is immediate: most often the member lacked the base of a delta, and now gets the full value.
-            self._resume_ms = now_ms + self._backoff_ms(self._retries - 1)
-        self._retries += 1
+            self._resume_ms = now_ms + backoff_ms(self.retries.attempts - 1)
+        self.retries.attempts += 1
 
     def _report_full(self, keys: Mapping[str, Batch]) -> None:
         """Report the records that the member had no memory for. Stores with a limit of their own are the likely cause."""
         stores = [self._stores[name] for name in keys if name in self._stores]
         for store in [each for each in stores if each.maxmemory] or stores:
             if count := sum(store.contains(key) for key, _ in keys[store.name]):
-                self.full(store.name, count)
+                self.recipient.on_full(store.name, count)
 
     def _requeue(self) -> None:
         """Queue the keys of all unacknowledged units again."""
@@ -381,11 +313,11 @@ class UnitFeed(Feed):
         for unit in units.values():
             self._put_back(unit)
             for name, keys in unit.keys.items():
-                for key, _ in keys if self._acknowledged.stamps else ():
-                    self._acknowledged.forget(name, key)
+                for key, _ in keys if self.writer.versions.stamps else ():
+                    self.writer.versions.forget(name, key)
 
-    def _put_back(self, unit: _Unit) -> None:
-        self._floors.update(dict.fromkeys(unit.floors))
+    def _put_back(self, unit: OutgoingUnit) -> None:
+        self.floors.add(unit.floors)
         for name, keys in unit.keys.items():
             self._put_back_keys(name, keys)
 
@@ -397,9 +329,3 @@ class UnitFeed(Feed):
 def _is_single_change(sent: Sent) -> bool:
     """Return True unless a request belongs to a unit or a backfill, or only asks for acks."""
     return sent.operation not in (UNIT, PART) and sent.backfill is None and bool(sent.stamp or sent.batch)
-
-
-def _is_small(store: Store, key: bytes) -> bool:
-    """Return True if a record is so small that a new deadline is sent with its value, which needs no base."""
-    record = store.record(key)
-    return record is None or record.size < UNIT_DEADLINE_ONLY_MIN_BYTES

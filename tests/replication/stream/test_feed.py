@@ -5,7 +5,9 @@ from collections import deque
 from typing import Any
 
 import pytest
+from twisted.internet.task import Clock
 
+from hypercache.changes.dispatcher import Changes
 from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import RECORD, TOMBSTONE
@@ -15,8 +17,11 @@ from hypercache.limits import (
     REPLICATION_SLICE_COUNT,
     TRANSFER_PART_BYTES,
 )
+from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import FLUSH_COMMAND, Feed
+from hypercache.replication.stream.recipient import NullRecipient
+from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Keyspace, Store
 from hypercache.values import encoded, type_of
@@ -287,7 +292,27 @@ def test_outbox_overflow_requires_a_sync() -> None:
     assert source.feed.waiting == 0
 
 
-def test_key_whose_slot_has_moved_is_not_sent() -> None:
+@pytest.mark.parametrize(("checks_keys", "sent"), [(True, []), (False, [b"moved"])])
+def test_key_whose_slot_has_moved_is_not_sent(checks_keys: bool, sent: list[bytes]) -> None:
+    class Member(NullRecipient):
+        def needs_key(self, store: str, key: bytes) -> bool:
+            return key != b"moved"
+
+    source = Source(recipient=Member())
+    source.store.put(b"moved", b"v")
+    source.feed.checks_keys = checks_keys
+    assert [each[1] for each in source.produce()] == sent
+
+
+def test_replicator_accepts_the_feed_factory_of_earlier_releases() -> None:
+    source, clock = Source(), Clock()
+    changes = Changes(source.keyspace, clock)
+    replicator = RingReplicator(source.keyspace, changes, FullMesh(5), clock=clock, wall=float, make_feed=lambda _: source.feed)
+    assert replicator._peer_of(6).feed is source.feed
+    assert not source.feed.recipient.needs_key("default", b"k")
+
+
+def test_key_check_of_earlier_releases_can_be_assigned() -> None:
     source = Source()
     for key in (b"moved", b"kept"):
         source.store.put(key, b"v")

@@ -1,0 +1,48 @@
+"""Former attributes and arguments whose replacements have another form, so that an alias is not enough."""
+
+from __future__ import annotations
+
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import ModuleType
+
+
+def _add_holds(module: ModuleType) -> None:
+    """``Feed.holds`` was the check of queued keys, or None while no check was necessary."""
+
+    def read(feed: Any) -> Any:
+        return feed.recipient.needs_key if feed.checks_keys else None
+
+    def assign(feed: Any, holds: Callable[[str, bytes], bool] | None) -> None:
+        feed.checks_keys = holds is not None
+        if holds is None:
+            vars(feed.recipient).pop("needs_key", None)
+        else:
+            feed.recipient.needs_key = holds
+
+    module.Feed.holds = property(read, assign)
+
+
+def _accept_make_feed(module: ModuleType) -> None:
+    """``RingReplicator(make_feed=...)`` took a factory that has no argument for the recipient."""
+    current = module.RingReplicator.__init__
+
+    @wraps(current)
+    def initialize(*arguments: Any, make_feed: Any = None, **named: Any) -> None:
+        def new_feed(extended: bool, recipient: Any) -> Any:
+            feed = make_feed(extended)
+            feed.recipient, feed.framer.reference_to = recipient, recipient.reference_to
+            return feed
+
+        if make_feed is not None:
+            named["new_feed"] = new_feed
+        current(*arguments, **named)
+
+    module.RingReplicator.__init__ = initialize
+
+
+ADAPTERS: Final = {"replication.stream.feed": _add_holds, "replication.stream.replicator": _accept_make_feed}
+"""By module, the function that adapts it when it has been loaded."""

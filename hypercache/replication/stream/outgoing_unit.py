@@ -1,0 +1,104 @@
+"""Encodes queued keys and floors as the parts and the commit of a unit (`hypercache.changes.units`)."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.changes.message_builder import EncodedRequest, records_request
+from hypercache.changes.outbox import COPIED, Change
+from hypercache.changes.record_batches import encode_records_batch
+from hypercache.changes.stamps import milliseconds_of
+from hypercache.changes.units import PART, UnitHead, commit_request
+from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hypercache.replication.stream.request_writer import RequestWriter
+    from hypercache.store import Store
+
+Keys = list[tuple[bytes, Change]]
+
+_COMMIT_BYTES: Final = 512
+"""Maximum size of a commit, excluding its batch."""
+
+
+class OutgoingUnit(msgspec.Struct):
+    """A unit that was built in Python and is not acknowledged yet."""
+
+    position: int
+    first: int  # the first request number
+    keys: dict[str, Keys]
+    floors: dict[str, int]
+    requests: deque[EncodedRequest]  # those not sent yet
+    max_bytes: int
+    max_parts: int
+    size: int = 0
+    singles: list[tuple[str, bytes, EncodedRequest]] = []  # the keys that have a part of their own
+    fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
+
+    @property
+    def _next_number(self) -> int:
+        return self.first + len(self.requests)
+
+    def _add(self, request: EncodedRequest) -> None:
+        self.requests.append(request)
+        self.size += len(request.payload)
+
+    def encode(self, writer: RequestWriter, stores: Mapping[str, Store], now_ms: int, settled: int, frame_bytes: int) -> bool:
+        """Read the records and build the requests. Returns False if the unit gets too large.
+
+        ``settled`` is as in `UnitHead`. ``frame_bytes`` is the largest payload that the link does not fragment.
+        """
+        for name in self.floors:
+            self._add(writer.framer.floor(stores[name], self._next_number, PART))
+        batches: list[tuple[str, bytes]] = []
+        if not all(self._encode_keys(writer, stores[name], keys, now_ms, batches) for name, keys in self.keys.items()):
+            return False
+        fits = bool(batches) and len(batches[-1][1]) + _COMMIT_BYTES <= frame_bytes
+        last_store, last_batch = batches.pop() if fits else ("", b"")
+        for name, batch in batches:
+            self._add(records_request(name, batch, self._next_number, PART))
+        latest = max([stores[name].stamp for name in (*self.keys, *self.floors)], default=0)
+        head = UnitHead(self.position, writer.window.last_sent, settled, len(self.requests))
+        self._add(commit_request(head, milliseconds_of(latest), last_store, last_batch, self._next_number))
+        while self.singles:
+            writer.note_version(*self.singles.pop())
+        writer.traced.traces.clear()
+        return True
+
+    def _encode_keys(self, writer: RequestWriter, store: Store, keys: Keys, now_ms: int, batches: list[tuple[str, bytes]]) -> bool:
+        """Add a store's keys as parts and ``batches``. Returns False if the unit gets too large."""
+        name, versions, traces = store.name, writer.versions, writer.traced.traces
+        singles = keys
+        if store.conflict_resolver is None and writer.batches_fit:
+            unbatched: Any = {**versions.stamps, **traces} if traces else versions.stamps
+            keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
+            singles, start = [], 0
+            while start < len(keys) and self.size <= self.max_bytes:
+                batch, batched, individual, start = encode_records_batch(store, keys, start, unbatched)
+                singles += individual
+                if batched:
+                    batches.append((name, batch))
+                    self.size += len(batch)
+        if len(self.requests) + len(batches) + len(singles) > self.max_parts:
+            return False
+        for key, change in singles:
+            base, record = versions.of(name, key), store.record(key)
+            if record is not None and not (base or change.follows) and self.size + record.size > self.max_bytes:
+                return False
+            trace = traces.get((name, key))
+            request = writer.framer.change(store, key, change, now_ms, self._next_number, trace=trace, base_stamp=base, flags=PART)
+            if request is not None:
+                self._add(request)
+                self.singles.append((name, key, request))
+        return self.size <= self.max_bytes
+
+
+def _is_small(store: Store, key: bytes) -> bool:
+    """Return True if a record is so small that a new deadline is sent with its value, which needs no base."""
+    record = store.record(key)
+    return record is None or record.size < UNIT_DEADLINE_ONLY_MIN_BYTES

@@ -1,0 +1,124 @@
+"""Turns the keys that a feed has chosen into numbered requests, and records them as in flight."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.changes.acked_stamps import AcknowledgedStamps
+from hypercache.changes.message_builder import EncodedRequest, RequestBuilder, SourceStore, records_request
+from hypercache.changes.outbox import COPIED, Change, KeyBatch
+from hypercache.changes.record_batches import encode_records_batch
+from hypercache.changes.traced_keys import TracedKeys
+from hypercache.limits import REPLICATION_RUN_BYTES
+from hypercache.replication.stream.backfill import Backfill
+from hypercache.wire import Operation
+
+if TYPE_CHECKING:
+    from hypercache.replication.send_window import SendWindow
+    from hypercache.wire.parts import Payload
+
+_DELETE: Final = int(Operation.DELETE)
+
+Batch = Sequence[tuple[bytes, Change]] | KeyBatch
+"""The keys covered by one batch message."""
+
+
+class Sent(msgspec.Struct, frozen=True, gc=False):
+    """A request in flight."""
+
+    store: str
+    key: bytes
+    operation: int
+    size: int
+    stamp: int
+    change: Change
+    backfill: Backfill | None
+    batch: Batch = ()
+
+
+class RequestWriter:
+    """Writes one feed's requests. Each is appended to the caller's ``frames`` and enters the send window.
+
+    Attributes:
+        number: the next request number. The caller reserves the numbers.
+        stream: the stream to send on; 0 for the link's default stream.
+        traced: the traces to attach to the next request for their keys.
+        versions: the versions of large values that the peer was sent, which are the bases of deltas.
+    """
+
+    __slots__ = ("extended", "framer", "number", "stream", "traced", "versions", "window")
+
+    def __init__(self, framer: RequestBuilder, window: SendWindow[Sent]) -> None:
+        self.framer = framer
+        self.window = window
+        self.extended = framer.extended
+        self.number = 1
+        self.stream = 0
+        self.traced = TracedKeys()
+        self.versions = AcknowledgedStamps()
+
+    @property
+    def batches_fit(self) -> bool:
+        """Whether the peer's frames are large enough for batches."""
+        return self.framer.max_frame >= 2 * REPLICATION_RUN_BYTES
+
+    def write_key(
+        self, store: SourceStore, key: bytes, change: Change, now_ms: int, frames: list[Payload], backfill: Backfill | None = None
+    ) -> None:
+        """Write the request for one key, if there is anything to send."""
+        trace = self.traced.traces.pop((store.name, key), None) if self.traced.traces else None
+        versions = self.versions
+        # A backfill sends full values, because the peer's copy is known to differ.
+        base_stamp = versions.of(store.name, key) if versions.stamps and backfill is None else 0
+        framed = self.framer.change(store, key, change, now_ms, self.number, stream=self.stream, trace=trace, base_stamp=base_stamp)
+        if framed is None:
+            return
+        self.write(store.name, key, framed, change, backfill, frames)
+        if backfill is None and self.extended:
+            self.note_version(store.name, key, framed)
+
+    def note_version(self, name: str, key: bytes, request: EncodedRequest) -> None:
+        """Remember which version of a large value the peer was sent, as the base of the next delta."""
+        versions = self.versions
+        if request.operation == _DELETE:
+            versions.forget(name, key)
+        elif request.is_large or (name, key) in versions.stamps:
+            versions.record_sent(name, key, request.stamp, is_full_value=request.is_full_value)
+
+    def write_batch(self, store: SourceStore, keys: list[tuple[bytes, Change]], now_ms: int, frames: list[Payload]) -> None:
+        """Write the requests for keys of one store, batching small records."""
+        name = store.name
+        start = 0
+        while start < len(keys):
+            if store.conflict_resolver is None:
+                payload, batch, individual, start = encode_records_batch(store, keys, start, self.versions.stamps)
+            else:
+                # Version vectors can only be sent in single-record messages.
+                payload, batch, individual, start = b"", [], keys, len(keys)
+            for key, change in individual:
+                self.write_key(store, key, change, now_ms, frames)
+            if batch:
+                self.write(name, b"", records_request(name, payload, self.number), COPIED, None, frames, batch)
+
+    def write(
+        self,
+        store: str,
+        key: bytes,
+        framed: EncodedRequest,
+        change: Change,
+        backfill: Backfill | None,
+        frames: list[Payload],
+        batch: Batch = (),
+    ) -> None:
+        """Write a request that was encoded with the current `number`."""
+        operation, stamp, payload = framed
+        # Count a huge message as half the window, so that others can still be sent.
+        size = min(len(payload), self.window.max_bytes // 2)
+        self.window.add(self.number, Sent(store, key, operation, size, stamp, change, backfill, batch))
+        self.number += 1
+        if backfill is not None:
+            backfill.sent(len(payload))
+        frames.append(payload)
