@@ -37,9 +37,14 @@ $(VENV)/.collected: $(VENV)/.installed-dev
 build: $(VENV)/.installed
 	@$(BIN)/python tools/build_core.py $(if $(QUICK),--quick) $(BROKEN_CORE)
 
-lint: $(VENV)/.installed-dev
+lint: $(VENV)/.installed-dev $(VENV)/.linted-core
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+
+# cython-lint has no cache, so it runs only after a change.
+$(VENV)/.linted-core: $(VENV)/.installed-dev tools/lint_core.py $(shell find hypercache/core -name '*.pyx' -o -name '*.pxi')
+	$(BIN)/python tools/lint_core.py
+	@touch $@
 
 types: $(VENV)/.installed-dev
 	$(BIN)/mypy

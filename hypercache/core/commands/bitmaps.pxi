@@ -70,7 +70,11 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer
         count_read(engine, &string.found)
         add_number(out, c":", hc_ones(string.ptr + first, last - first + 1) if first <= last else 0)
         return True
-    if count != (3 if op in (BITPOS, GETBIT) else 4) or not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < DELTA_VALUE_BYTES:
+    if (
+        count != (3 if op in (BITPOS, GETBIT) else 4)
+        or not to_int64(a[2].ptr, a[2].size, &number)
+        or not 0 <= number >> 3 < DELTA_VALUE_BYTES
+    ):
         return False
     if op == BITPOS:
         if number > 1:

@@ -375,7 +375,9 @@ cdef bint read_search(Request* request, Argument* a, int i, Source* source, Larg
             search.measured = search.radius >= 0
             i += 2
         elif i + 3 < count and is_word(&a[i], b"BYBOX", 5):
-            if not to_score(a[i + 1].ptr, a[i + 1].size, &search.width) or not to_score(a[i + 2].ptr, a[i + 2].size, &search.height):
+            if not to_score(a[i + 1].ptr, a[i + 1].size, &search.width) or not to_score(
+                a[i + 2].ptr, a[i + 2].size, &search.height
+            ):
                 return False
             if not to_unit(&a[i + 3], &search.unit):
                 return False
@@ -478,7 +480,8 @@ cdef inline Cell neighbor(Cell* cell, int east, int north) noexcept nogil:
 
 cdef int cells_around(Search* search, Cell* found) noexcept nogil:
     """Find cells that cover the search area. Return their number."""
-    cdef double high = search.height / 2 if search.boxed else search.radius, wide = search.width / 2 if search.boxed else search.radius
+    cdef double high = search.height / 2 if search.boxed else search.radius
+    cdef double wide = search.width / 2 if search.boxed else search.radius
     cdef double longitude = search.center.longitude, latitude = search.center.latitude
     cdef double up = high / EARTH_RADIUS_METERS / DEGREE
     # The latitude at which the area spans the most degrees.

@@ -44,7 +44,8 @@ cdef inline int numkeys_index(int op) noexcept nogil:
 
 cdef bint keys_in_one_owned_slot(Engine engine, Request* request, Argument* a) noexcept:
     """Return whether all keys of a command are in one slot that this node serves."""
-    cdef int op = request.op, number = numkeys_index(request.op), i = engine.core.key_range[op][0], last = engine.core.key_range[op][1]
+    cdef int op = request.op, number = numkeys_index(request.op)
+    cdef int i = engine.core.key_range[op][0], last = engine.core.key_range[op][1]
     cdef int step = engine.core.key_range[op][2]
     cdef int64_t count = 0
     cdef uint32_t slot
@@ -57,7 +58,9 @@ cdef bint keys_in_one_owned_slot(Engine engine, Request* request, Argument* a) n
     if i < 1 or step < 1 or last >= request.count or last < i:
         return False
     slot = slot_of(a[i].ptr, a[i].size)
-    if (engine.owns != NULL and not engine.owns[slot]) or (key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].ptr, a[1].size) != slot):
+    if (engine.owns != NULL and not engine.owns[slot]) or (
+        key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].ptr, a[1].size) != slot
+    ):
         return False
     while i <= last:
         if slot_of(a[i].ptr, a[i].size) != slot:
@@ -71,7 +74,9 @@ cdef bint run_multi_key(Engine engine, Request* request, Argument* a, OutputBuff
     cdef int op = request.op
     cdef size_t replies = out.size
     cdef bint done
-    if not engine.core.minimum[op] <= request.count <= engine.core.maximum[op] or (engine.core.grows[op] and not engine.ensure_memory()):
+    if not engine.core.minimum[op] <= request.count <= engine.core.maximum[op] or (
+        engine.core.grows[op] and not engine.ensure_memory()
+    ):
         return False
     if family_of(op) == FAMILY_SET_ALGEBRA:
         done = run_on_sets(engine, request, a, out)

@@ -60,7 +60,9 @@ cdef bint scan_packed(Request* request, Argument* a, PackedReader* value, int st
     return True
 
 
-cdef bint reply_random_members(Engine engine, Request* request, Argument* a, PackedReader* value, int step, OutputBuffer* out) except -1:
+cdef bint reply_random_members(
+    Engine engine, Request* request, Argument* a, PackedReader* value, int step, OutputBuffer* out
+) except -1:
     """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``. Each member takes `step` items."""
     cdef Argument[2 * MEMBERS_MAX_COUNT] strings
     cdef int64_t wanted = 0
@@ -77,7 +79,11 @@ cdef bint reply_random_members(Engine engine, Request* request, Argument* a, Pac
         return True
     if request.count == 4 and step == 2:
         paired = is_word(&a[3], b"WITHVALUES", 10)
-    if request.count != 3 + paired or not to_int64(a[2].ptr, a[2].size, &wanted) or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT:
+    if (
+        request.count != 3 + paired
+        or not to_int64(a[2].ptr, a[2].size, &wanted)
+        or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT
+    ):
         return False
     positions = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
     add_number(out, c"*", len(positions) * (2 if paired and not engine.resp3 else 1))
@@ -94,7 +100,9 @@ cdef bint reply_random_members(Engine engine, Request* request, Argument* a, Pac
     return True
 
 
-cdef int pop_random_packed(Engine engine, Request* request, Argument* a, PackedReader* value, PackedBuilder* made, OutputBuffer* out) except -1:
+cdef int pop_random_packed(
+    Engine engine, Request* request, Argument* a, PackedReader* value, PackedBuilder* made, OutputBuffer* out
+) except -1:
     """Run ``SPOP key [count]`` and build the remaining set."""
     cdef Argument[MEMBERS_MAX_COUNT] members
     # The remaining members in order, and each member's index in that order.
@@ -103,7 +111,9 @@ cdef int pop_random_packed(Engine engine, Request* request, Argument* a, PackedR
     cdef int64_t wanted = 1, number
     cdef int count = 0, words = 0, index
     cdef list chosen
-    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)):
+    if request.count > 3 or (
+        request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)
+    ):
         return FALLBACK
     while value.count:
         next_string(value, &members[count])

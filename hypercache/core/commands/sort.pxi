@@ -59,7 +59,9 @@ cdef bint parse_sort(Argument* a, int count, bint may_store, SortOptions* sortin
         elif is_word(&a[at], b"ALPHA", 5):
             sorting.alpha = True
         elif is_word(&a[at], b"LIMIT", 5) and at + 2 < count:
-            if not to_int64(a[at + 1].ptr, a[at + 1].size, &sorting.first) or not to_int64(a[at + 2].ptr, a[at + 2].size, &sorting.maximum):
+            if not to_int64(a[at + 1].ptr, a[at + 1].size, &sorting.first) or not to_int64(
+                a[at + 2].ptr, a[at + 2].size, &sorting.maximum
+            ):
                 return False
             at += 2
         elif at + 1 == count:
@@ -191,7 +193,10 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, OutputBuff
             else:
                 add_bulk(out, string.ptr, string.size)
     if sorting.target != NULL and not (
-        made.count and fits(&made, LIST_CODE) and lookup_key(engine, sorting.target, &target) and not has_blocked_client(engine, sorting.target)
+        made.count
+        and fits(&made, LIST_CODE)
+        and lookup_key(engine, sorting.target, &target)
+        and not has_blocked_client(engine, sorting.target)
     ):
         return False
     count_read(engine, &found)

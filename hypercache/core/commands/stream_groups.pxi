@@ -25,7 +25,9 @@ cdef int put_pending(object deliveries, tuple entry, object pending) except -1:
 cdef int deliver(object value, object group, bytes name, list found, int64_t now) except -1:
     """Mark entries as pending for a consumer."""
     cdef tuple entry
-    cdef bint sure = value.deleted_id == ZERO and group.entries_read != UNKNOWN and group.last_id >= (<list>(<list>value.nodes)[0].ids)[0]
+    cdef bint sure = (
+        value.deleted_id == ZERO and group.entries_read != UNKNOWN and group.last_id >= (<list>(<list>value.nodes)[0].ids)[0]
+    )
     consumer = (<dict>group.consumers).get(name)
     if consumer is None:
         consumer = group.consumer(name, now)
@@ -147,7 +149,9 @@ cdef int transfer_pending(object group, tuple entry, object pending, bytes name,
     return put_pending(consumer.pending, entry, pending)
 
 
-cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, object value, object group, OutputBuffer* out) except -1:
+cdef bint claim(
+    Engine engine, Request* request, Argument* a, Record* record, object value, object group, OutputBuffer* out
+) except -1:
     """Run ``XCLAIM key group consumer idle-milliseconds id … [JUSTID]`` or ``XAUTOCLAIM … first [COUNT count] [JUSTID]``."""
     cdef int count = request.count, i = 5
     cdef int64_t idle = 0, maximum = 100, now = engine.table.now, tried = 0
@@ -223,7 +227,8 @@ cdef int reply_ids(list ids, OutputBuffer* out) except -1:
 
 
 cdef bint redeliver(
-    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t maximum, OutputBuffer* out
+    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group,
+    int64_t maximum, OutputBuffer* out
 ) except -1:
     """Run XREADGROUP with an id: redeliver a consumer's unacknowledged entries."""
     cdef int64_t now = engine.table.now

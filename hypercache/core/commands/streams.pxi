@@ -8,7 +8,9 @@ cdef int64_t ROW_BYTES = ENTRY_BYTES
 cdef int64_t DELIVERY_BYTES = PENDING_BYTES
 
 
-cdef inline bint run_on_stream(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
+cdef inline bint run_on_stream(
+    Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out
+) except -1:
     """Run a stream command. Return False, with nothing changed, to fall back to Python."""
     if request.op == XADD:
         return not engine.table.copies and append_entry(engine, request, a, record, value, out)
@@ -187,7 +189,9 @@ cdef bint delete_entry(object value, tuple entry) except -1:
     return True
 
 
-cdef bint run_stream_removal(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
+cdef bint run_stream_removal(
+    Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out
+) except -1:
     """Run ``XDEL key id …``, ``XACK key group id …`` or ``XTRIM key MAXLEN|MINID [=|~] threshold``."""
     cdef int op = request.op, i = 3 if op == XACK else 2
     cdef int64_t gone = 0
@@ -234,7 +238,7 @@ cdef bint names_one_stream(Request* request, Argument* a) noexcept nogil:
 cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XREAD`` or ``XREADGROUP GROUP group consumer`` with ``[COUNT count] [BLOCK milliseconds] STREAMS key id``."""
     cdef Table table = engine.table
-    cdef int op = request.op, count = request.count, i = 4 if op == XREADGROUP else 1, index
+    cdef int op = request.op, count = request.count, i = 4 if op == XREADGROUP else 1
     cdef int64_t maximum = 0, milliseconds
     cdef bint waits = False, is_new
     cdef Argument* key = &a[count - 2]
@@ -247,7 +251,10 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
         if i + 1 < count - 3 and is_word(&a[i], b"COUNT", 5) and to_int64(a[i + 1].ptr, a[i + 1].size, &maximum) and maximum > 0:
             i += 2
         elif (
-            i + 1 < count - 3 and is_word(&a[i], b"BLOCK", 5) and to_int64(a[i + 1].ptr, a[i + 1].size, &milliseconds) and milliseconds >= 0
+            i + 1 < count - 3
+            and is_word(&a[i], b"BLOCK", 5)
+            and to_int64(a[i + 1].ptr, a[i + 1].size, &milliseconds)
+            and milliseconds >= 0
         ):
             waits = True
             i += 2
@@ -352,7 +359,9 @@ cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* 
     cdef int count = request.count
     cdef int64_t maximum = 0
     cdef bint reverse = request.op == XREVRANGE
-    if count != 4 and (count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0):
+    if count != 4 and (
+        count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0
+    ):
         return False
     first = parse_full_id(&a[3] if reverse else &a[2])
     last = parse_full_id(&a[2] if reverse else &a[3])

@@ -125,10 +125,14 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuff
     return True
 
 
-cdef bint append_string(Engine engine, Request* request, Argument* a, Record* record, int64_t deadline, OutputBuffer* out) except -1:
+cdef bint append_string(
+    Engine engine, Request* request, Argument* a, Record* record, int64_t deadline, OutputBuffer* out
+) except -1:
     cdef size_t before = 0 if record == NULL else record.value_size
     cdef Argument value
-    if before + a[2].size > min(<size_t>SCRATCH_BYTES, <size_t>engine.reader.length_max) or (engine.table.dirty is not None and before + a[2].size >= DELTA_VALUE_BYTES):
+    if before + a[2].size > min(<size_t>SCRATCH_BYTES, <size_t>engine.reader.length_max) or (
+        engine.table.dirty is not None and before + a[2].size >= DELTA_VALUE_BYTES
+    ):
         return False
     if record != NULL:
         memcpy(engine.core.scratch, value_ptr(record), before)
@@ -163,7 +167,9 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
     if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT):
         if not 3 <= count <= 4 or not to_int64(a[2].ptr, a[2].size, &number) or not -MAX_SECONDS < number < MAX_SECONDS:
             return False
-        if count == 4 and not (is_word(&a[3], b"NX", 2) or is_word(&a[3], b"XX", 2) or is_word(&a[3], b"GT", 2) or is_word(&a[3], b"LT", 2)):
+        if count == 4 and not (
+            is_word(&a[3], b"NX", 2) or is_word(&a[3], b"XX", 2) or is_word(&a[3], b"GT", 2) or is_word(&a[3], b"LT", 2)
+        ):
             return False
         deadline = number * 1000 if op in (EXPIRE, EXPIREAT) else number
         if op in (EXPIRE, PEXPIRE):

@@ -25,7 +25,8 @@ cdef enum:
     TICK_MILLISECONDS = 64
 
 cdef tuple SUBCOMMAND_NAMES = (
-    "", "echo", "select", "client|id", "swapdb", "time", "spublish", "object|encoding", "object|refcount", "object|idletime", "object|freq",
+    "", "echo", "select", "client|id", "swapdb", "time", "spublish",
+    "object|encoding", "object|refcount", "object|idletime", "object|freq",
     "xinfo|stream", "xinfo|groups", "xinfo|consumers",
     "xgroup|create", "xgroup|setid", "xgroup|destroy", "xgroup|createconsumer", "xgroup|delconsumer",
 )  # fmt: skip
@@ -117,7 +118,11 @@ cdef bint describe_value(Engine engine, int subcommand, Argument* key, OutputBuf
     elif engine.core.keyspace.maxmemory:
         # The result then depends on the eviction policy.
         return False
-    elif is_string(found.record) and found.record.value_size <= 4 and to_int64(value_ptr(found.record), found.record.value_size, &number):
+    elif (
+        is_string(found.record)
+        and found.record.value_size <= 4
+        and to_int64(value_ptr(found.record), found.record.value_size, &number)
+    ):
         # Redis shares the objects of small integers.
         result = 0x7FFFFFFF if number >= 0 else 1
     table.hits += 1
@@ -197,7 +202,9 @@ cdef bint run_xinfo(Engine engine, int subcommand, Request* request, Argument* a
             add_field_name(b"idle", out)
             add_number(out, c":", max(<int64_t>0, engine.table.now - max(<int64_t>consumer.seen_ms, <int64_t>consumer.polled_ms)))
             add_field_name(b"inactive", out)
-            add_number(out, c":", -1 if consumer.active_ms == -1 else max(<int64_t>0, engine.table.now - <int64_t>consumer.active_ms))
+            add_number(
+                out, c":", -1 if consumer.active_ms == -1 else max(<int64_t>0, engine.table.now - <int64_t>consumer.active_ms)
+            )
     engine.table.hits += 1
     engine.table.count_use(record)
     return True

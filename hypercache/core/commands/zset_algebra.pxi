@@ -120,7 +120,8 @@ cdef int put_in_order(Member* found, int count, Member* one) noexcept nogil:
     """Insert a member in order and return the new count."""
     cdef int index = count
     while index and (
-        found[index - 1].score > one.score or (found[index - 1].score == one.score and comes_before(&one.string, &found[index - 1].string))
+        found[index - 1].score > one.score
+        or (found[index - 1].score == one.score and comes_before(&one.string, &found[index - 1].string))
     ):
         found[index] = found[index - 1]
         index -= 1
@@ -208,7 +209,9 @@ cdef bint store_members(Engine engine, Argument* a, Member* members, int count) 
     return put_sorted_set(engine, &a[1], slot, hashed, &builder, NULL)
 
 
-cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, Record* modified) except -1:
+cdef bint put_sorted_set(
+    Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, Record* modified
+) except -1:
     """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone or end a fill lease.
 
     The key keeps the deadline and the tags of `modified`, which is its record or NULL.
@@ -252,7 +255,7 @@ cdef bint store_range(Engine engine, Request* request, Argument* a, OutputBuffer
 cdef bint pop_scored(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``ZMPOP numkeys key … MIN|MAX [COUNT count]``, or BZMPOP, BZPOPMIN or BZPOPMAX if they need not block."""
     cdef int op = request.op, count = request.count, first = 1, last = count - 1, i, size, index
-    cdef int64_t number = 0, maximum = 1, timeout = 0
+    cdef int64_t number = 0, maximum = 1
     cdef bint highest = op == BZPOPMAX, nested = op in (ZMPOP, BZMPOP)
     cdef Source source
     cdef PackedBuilder builder

@@ -156,7 +156,9 @@ cdef bint reply_range(Engine engine, Request* request, Argument* a, Ranked* rank
     return add_span(engine, ranked, &span, reverse, with_scores, engine.resp3, out) == 0
 
 
-cdef int add_span(Engine engine, Ranked* ranked, Span* span, bint reverse, bint with_scores, bint nested, OutputBuffer* out) except -1:
+cdef int add_span(
+    Engine engine, Ranked* ranked, Span* span, bint reverse, bint with_scores, bint nested, OutputBuffer* out
+) except -1:
     """Append the members of a range. With ``nested``, each member and its score form an array."""
     cdef int64_t index
     cdef Argument string

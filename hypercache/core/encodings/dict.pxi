@@ -201,7 +201,9 @@ cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* string, size_t s
         ptr = <DictEntry**>realloc(rows.ptr, capacity * sizeof(DictEntry*)) if capacity > rows.capacity else NULL
         if ptr == NULL:
             return NULL
-        rows.bytes_used += allocation_size(capacity * sizeof(DictEntry*)) - (allocation_size(rows.capacity * sizeof(DictEntry*)) if rows.capacity else 0)
+        rows.bytes_used += allocation_size(capacity * sizeof(DictEntry*))
+        if rows.capacity:
+            rows.bytes_used -= allocation_size(rows.capacity * sizeof(DictEntry*))
         rows.ptr, rows.capacity = ptr, capacity
     if rows.count >= SHARDED_COUNT and not rows.shard_mask and not shard_index(rows):
         return NULL
@@ -245,7 +247,8 @@ cdef DictEntry* dict_unlink(Dict* entries, Argument* string) noexcept nogil:
 cdef void dict_shrink(Dict* rows) noexcept nogil:
     cdef DictEntry** ptr = <DictEntry**>realloc(rows.ptr, rows.capacity // 2 * sizeof(DictEntry*))
     if ptr != NULL:
-        rows.bytes_used -= allocation_size(rows.capacity * sizeof(DictEntry*)) - allocation_size(rows.capacity // 2 * sizeof(DictEntry*))
+        rows.bytes_used -= allocation_size(rows.capacity * sizeof(DictEntry*))
+        rows.bytes_used += allocation_size(rows.capacity // 2 * sizeof(DictEntry*))
         rows.ptr, rows.capacity = ptr, rows.capacity // 2
 
 

@@ -1,4 +1,5 @@
-# Readers of the elements of Redis' listpacks and ziplists, for untrusted input. `hypercache.values.listpack` is the Python equivalent.
+# Readers of the elements of Redis' listpacks and ziplists, for untrusted input. `hypercache.values.listpack` is the Python
+# equivalent.
 #
 #   listpack  | size 4 | count 2 | element | ... | 255 |              element  | encoding | data | its own size 1-5 |
 #   ziplist   | size 4 | tail 4 | count 2 | element | ... | 255 |     element  | previous size 1 or 5 | encoding | data |

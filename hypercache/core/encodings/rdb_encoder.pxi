@@ -18,7 +18,13 @@ cdef inline int add_length(OutputBuffer* out, size_t size) except -1:
     if size < 1 << 14:
         text[0], text[1] = <uint8_t>(0x40 | size >> 8), <uint8_t>size
         return add(out, <char*>text, 2)
-    text[0], text[1], text[2], text[3], text[4] = 0x80, <uint8_t>(size >> 24), <uint8_t>(size >> 16), <uint8_t>(size >> 8), <uint8_t>size
+    text[0], text[1], text[2], text[3], text[4] = (
+        0x80,
+        <uint8_t>(size >> 24),
+        <uint8_t>(size >> 16),
+        <uint8_t>(size >> 8),
+        <uint8_t>size,
+    )
     return add(out, <char*>text, 5)
 
 
@@ -74,7 +80,7 @@ cdef int add_large_elements(object value, int code, OutputBuffer* out) except -1
     cdef ScorePosition position
     cdef ScoreItem* item
     cdef Dict* entries
-    cdef uint32_t index
+    cdef uint32_t index, _
     if code == LIST_CODE:
         chunks = &(<LargeList>value).chunks
         element.chunk, element.offset = 0, chunk_at(chunks, 0).begin if chunks.used else 0
@@ -82,7 +88,7 @@ cdef int add_large_elements(object value, int code, OutputBuffer* out) except -1
             add_rdb_string(out, &string)
     elif code == ZSET_CODE:
         position.block = position.offset = 0
-        for index in range((<LargeSortedSet>value).entries.count):
+        for _ in range((<LargeSortedSet>value).entries.count):
             item = next_item(&(<LargeSortedSet>value).ranks, &position)
             view_member(item.row, &string)
             add_rdb_string(out, &string)

@@ -1,7 +1,9 @@
 # Limits of the compiled engine, and parsers for command arguments.
 
 # Commands that have no opcode but get special handling in the engine.
-SPECIAL_COMMANDS = frozenset(("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
+SPECIAL_COMMANDS = frozenset(
+    ("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro")
+)
 
 cdef enum:
     # Includes the commands that only Python implements.

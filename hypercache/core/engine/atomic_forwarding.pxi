@@ -65,7 +65,13 @@ cdef bint is_forwarded_whole(Engine engine, Request* request) except -1:
     cdef int op = request.op
     cdef Argument* a = &engine.reader.arguments[request.first]
     cdef KeyRange keys
-    if op < 0 or is_own(engine, request) or not engine.primaries[request.slot] or not engine.table.direct or engine.table.source_needs:
+    if (
+        op < 0
+        or is_own(engine, request)
+        or not engine.primaries[request.slot]
+        or not engine.table.direct
+        or engine.table.source_needs
+    ):
         return False
     if engine.allows != NULL or engine.reader.large_args is not None or request.end - request.begin > PENDING_BATCH_BYTES:
         return False

@@ -1,5 +1,5 @@
-# Finds the commands that `hypercache.cluster.clients.auto_sharding` must see, and leaves them to Python. The compiled counterpart of
-# `hypercache.resp.execution.atomicity`.
+# Finds the commands that `hypercache.cluster.clients.auto_sharding` must see, and leaves them to Python. The compiled counterpart
+# of `hypercache.resp.execution.atomicity`.
 
 cdef enum:
     NO_SLOT = -1

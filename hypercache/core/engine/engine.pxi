@@ -330,8 +330,8 @@ cdef class Engine:
                     continue
                 if others is None and self.try_pending_batch(base, size, requests, i, found):
                     return reader.leave(self.pending.end_at)
-                # On a sharded store or one with a source, once a request has fallen back the following ones do too, so that they are
-                # forwarded or loaded together.
+                # On a sharded store or one with a source, once a request has fallen back the following ones do too, so that they
+                # are forwarded or loaded together.
                 mine = self.runs_here(&requests[i]) and not (others and (self.owns != NULL or self.table.source_needs))
                 if mine and others:
                     self.run_in_python(others, read, out)
@@ -410,7 +410,11 @@ cdef class Engine:
                 return False
             return start_remote_exec(self, base, size, requests, pos, found)
         if self.table.direct or self.table.readable:
-            return self.owns != NULL and is_remote(self, &requests[pos]) and start_pending_batch(self, base, size, requests, pos, found)
+            return (
+                self.owns != NULL
+                and is_remote(self, &requests[pos])
+                and start_pending_batch(self, base, size, requests, pos, found)
+            )
         if self.router is None:
             return False
         if self.table.logged:
@@ -433,9 +437,21 @@ cdef class Engine:
         if not reader.missing:
             # Pass only the first line, which is decisive: the rest may be large.
             end = <const char*>memchr(base + begin, c"\r" if base[begin] == c"*" else c"\n", length)
-        if length >= 6 and not reader.missing and not memcmp(base + begin, b"PING\r\n", 6) and self.plain and self.table.direct and self.queue is None:
+        if (
+            length >= 6
+            and not reader.missing
+            and not memcmp(base + begin, b"PING\r\n", 6)
+            and self.plain
+            and self.table.direct
+            and self.queue is None
+        ):
             # Inline PING, as sent by people and health checks.
-            if not self.core.paused and self.sampler is None and self.core.entries[PING] is not None and (self.allows == NULL or self.allows[PING] == 1):
+            if (
+                not self.core.paused
+                and self.sampler is None
+                and self.core.entries[PING] is not None
+                and (self.allows == NULL or self.allows[PING] == 1)
+            ):
                 reader.restart(begin + 6)
                 self.core.ran[self.core.ran_count] = self.last_op = PING
                 self.core.ran_count += 1
@@ -673,8 +689,16 @@ cdef class Engine:
         if request.op < 0 or not self.plain or self.core.paused or not self.uses_table(request.op):
             if self.relays and request.op >= 0 and self.table.direct and not self.core.paused:
                 # A proxy only queues transactions.
-                return self.queue is not None or (request.op == self.core.multi_op and (self.allows == NULL or self.is_permitted(request)))
-            return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
+                return self.queue is not None or (
+                    request.op == self.core.multi_op and (self.allows == NULL or self.is_permitted(request))
+                )
+            return (
+                request.op == self.core.publish_op
+                and self.plain
+                and self.queue is None
+                and not self.core.paused
+                and self.allows == NULL
+            )
         if self.queue is not None:
             return True
         if (self.allows != NULL and not self.is_permitted(request)) or competes_with_waiters(self, request):
@@ -748,7 +772,11 @@ cdef class Engine:
         cdef int op = request.op
         cdef int64_t took, now, hits, misses
         function = core.functions[op]
-        if function is None or not core.minimum[op] <= request.count <= core.maximum[op] or (core.grows[op] and not self.ensure_memory()):
+        if (
+            function is None
+            or not core.minimum[op] <= request.count <= core.maximum[op]
+            or (core.grows[op] and not self.ensure_memory())
+        ):
             return False
         if core.ran_count:
             core.record_batch_time()
@@ -774,7 +802,11 @@ cdef class Engine:
         if reply is None:
             self.add_python_replies(self.python_engine.defer_reply(arguments, took), out)
             return True
-        if core.blocks[op] and reply in core.entries[op].blocks.empty_replies and core.entries[op].blocks.seconds(arguments) is not None:
+        if (
+            core.blocks[op]
+            and reply in core.entries[op].blocks.empty_replies
+            and core.entries[op].blocks.seconds(arguments) is not None
+        ):
             # The Python engine retries the command and blocks.
             self.table.hits, self.table.misses = hits, misses
             return False
@@ -962,7 +994,9 @@ cdef class Engine:
             for tries in range(1, EVICTIONS_MAX_COUNT + 1):
                 before, gone = memory.used, 0
                 # Free removed data before evicting live records.
-                if not (table.has_cleanup() and table.release(RELEASED_COUNT)) and not (table is self.table and self.shed_tombstones()):
+                if not (table.has_cleanup() and table.release(RELEASED_COUNT)) and not (
+                    table is self.table and self.shed_tombstones()
+                ):
                     gone = evict(table)
                     if not gone:
                         break
@@ -994,7 +1028,11 @@ cdef class Engine:
 
 cdef inline bint has_excess_tombstones(Table table) except -1:
     """Return whether a full store drops tombstones before it evicts."""
-    return table.dirty is not None and not table.alone and <Py_ssize_t>table.deleted.used_bytes * (TOMBSTONES_SHARE - 1) > table.bytes_used
+    return (
+        table.dirty is not None
+        and not table.alone
+        and <Py_ssize_t>table.deleted.used_bytes * (TOMBSTONES_SHARE - 1) > table.bytes_used
+    )
 
 
 cdef inline bint may_evict_for_others(Table table) except -1:

@@ -180,7 +180,7 @@ cdef class ClientConnection:
         return sent
 
     cdef int send_large_replies(self, OutputBuffer* out) except -1:
-        """Send the replies without copying their large strings, if they are few. What the socket does not accept remains in `out`."""
+        """Send the replies without copying their large strings, if they are few. Unsent bytes remain in `out`."""
         cdef iovec[2 * LARGE_STRINGS_MAX_COUNT + 1] chunks
         cdef OutputBuffer rest = OutputBuffer(NULL, 0, 0)
         cdef Engine engine = self.engine
@@ -194,7 +194,9 @@ cdef class ClientConnection:
             if end > pos:
                 chunks[count] = io_vector(out.ptr + pos, end - pos)
                 count += 1
-            chunks[count] = io_vector(PyBytes_AS_STRING(data) if type(data) is bytes else <char*>PyMemoryView_GET_BUFFER(data).buf, len(data))
+            chunks[count] = io_vector(
+                PyBytes_AS_STRING(data) if type(data) is bytes else <char*>PyMemoryView_GET_BUFFER(data).buf, len(data)
+            )
             count, pos = count + 1, end
         if out.size > pos:
             chunks[count] = io_vector(out.ptr + pos, out.size - pos)
@@ -393,7 +395,7 @@ cdef class EventLoop:
         self.flushed_ns = monotonic_ns()
         changed, self.changed = self.changed, {}
         try:
-            for table, each in changed.items():
+            for table in changed:
                 if table.change_sender is not None:
                     table.change_sender.send_journal(table)
             for table, each in changed.items():
@@ -508,7 +510,9 @@ cdef class EventLoop:
             for i in range(1, count):
                 if self.busy_of(&events[i]) < self.busy_of(&events[next]):
                     next = i
-            if self.busy_of(&events[next]) and not self.read(events[next].data.fd, <ClientConnection>self.clients[events[next].data.fd]):
+            if self.busy_of(&events[next]) and not self.read(
+                events[next].data.fd, <ClientConnection>self.clients[events[next].data.fd]
+            ):
                 if others is None:
                     others = []
                 others.append((events[next].data.fd, events[next].events))
@@ -657,7 +661,11 @@ cdef class EventLoop:
                 else:
                     receive_sealed(conn, self.peer_buffer, 0 if missing else size, wall_ms())
                 self.fast_path_only = self.fast_path_only and conn.fast_path_only
-                if <size_t>size < (missing or room - TLS_RECORD_BYTES) or not (missing or conn.missing_bytes()) or self.peers[fd] is not conn:
+                if (
+                    <size_t>size < (missing or room - TLS_RECORD_BYTES)
+                    or not (missing or conn.missing_bytes())
+                    or self.peers[fd] is not conn
+                ):
                     break
         except BaseException as error:
             self.close(fd)
@@ -703,7 +711,12 @@ cdef class EventLoop:
                 else:
                     sent = conn.send(out.ptr, out.size)
                     engine.core.sent += out.size
-            if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.buffered_size)):
+            if (
+                <size_t>sent < out.size
+                or engine.closing
+                or engine.large
+                or (engine.waits and (pending is None or engine.buffered_size))
+            ):
                 self.clients[fd] = None
                 self.fast_path_only = False
                 conn.protocol.served(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))

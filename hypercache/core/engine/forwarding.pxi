@@ -1,10 +1,10 @@
 # Batched forwarding: all requests of one round for the same node, from all connections, share one message and one response.
 #
 # This applies to single-key commands, and to those of `atomic_forwarding.pxi`, in sessions without special state
-# (`hypercache.routing.router.Router.fast_path_primaries`). Other commands, and error replies, go through `hypercache.routing.forwarding`.
-# A proxy forwards all single-key commands this way and
-# coalesces GETs of the same key, as `hypercache.proxy.batches` does. The ordering rules there apply: a connection has one pending
-# batch at a time, and its commands for one node travel in one message.
+# (`hypercache.routing.router.Router.fast_path_primaries`). Other commands, and error replies, go through
+# `hypercache.routing.forwarding`. A proxy forwards all single-key commands this way and coalesces GETs of the same key, as
+# `hypercache.proxy.batches` does. The ordering rules there apply: a connection has one pending batch at a time, and its commands
+# for one node travel in one message.
 #
 #                                  NodeBatch (node 2)   NodeBatch (node 3)
 #   PendingBatch (connection A)    ForwardedBatch       ForwardedBatch       + commands run locally
@@ -12,7 +12,8 @@
 
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_MAX_BYTES, FORWARDS_MAX_COUNT, KEPT_VALUE_MIN_BYTES
 
-cdef size_t SMALL_BATCH_BYTES = FORWARD_BATCH_BYTES, IN_FLIGHT_MAX_BYTES = FORWARD_MAX_BYTES, IN_FLIGHT_MAX_COUNT = FORWARDS_MAX_COUNT
+cdef size_t SMALL_BATCH_BYTES = FORWARD_BATCH_BYTES
+cdef size_t IN_FLIGHT_MAX_BYTES = FORWARD_MAX_BYTES, IN_FLIGHT_MAX_COUNT = FORWARDS_MAX_COUNT
 cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES
 
 cdef enum:
@@ -67,7 +68,8 @@ cdef class ForwardQueue:
     cdef bint loop_will_flush, ends_round
 
     def __cinit__(self, other, forwarding, double timeout, reads=None):
-        self.fallback, self.forwarding, self.failing_nodes, self.timeout, self.reads = other, forwarding, forwarding.failing_nodes, timeout, reads
+        self.fallback, self.forwarding, self.failing_nodes = other, forwarding, forwarding.failing_nodes
+        self.timeout, self.reads = timeout, reads
         self.connections = {}
         self.bundles = {}
         self.barrier_batches = []
@@ -101,7 +103,12 @@ cdef class ForwardQueue:
         if conn is None or not conn.peer.member or batch.node in self.failing_nodes:
             return False
         waiting, waiting_bytes = self.forwarding.waiting + batch.count, self.forwarding.waiting_bytes + size
-        if size > SMALL_BATCH_BYTES or size >= batch.count * KEPT_BYTES or waiting > IN_FLIGHT_MAX_COUNT or waiting_bytes > IN_FLIGHT_MAX_BYTES:
+        if (
+            size > SMALL_BATCH_BYTES
+            or size >= batch.count * KEPT_BYTES
+            or waiting > IN_FLIGHT_MAX_COUNT
+            or waiting_bytes > IN_FLIGHT_MAX_BYTES
+        ):
             return False
         number, store = conn.next_number(), batch.store.encode()
         if not number:
@@ -605,7 +612,11 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
     cdef int op = request.op
     if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.large_args is not None:
         return False
-    if request.end - request.begin > PENDING_BATCH_BYTES or request.count < 2 or not core.minimum[op] <= request.count <= core.maximum[op]:
+    if (
+        request.end - request.begin > PENDING_BATCH_BYTES
+        or request.count < 2
+        or not core.minimum[op] <= request.count <= core.maximum[op]
+    ):
         return False
     if not (core.has_slot[op] or (family_of(op) == FAMILY_MULTI_KEY and request.count == 2)):
         return False
@@ -637,7 +648,9 @@ cdef inline int forwarded_batch_for(ForwardQueue forward_queue, PendingBatch pen
             return index
     forwarded_batch = ForwardedBatch()
     forwarded_batch.pending = pending
-    forwarded_batch.bundle = forward_queue.bundle_for(node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None)
+    forwarded_batch.bundle = forward_queue.bundle_for(
+        node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None
+    )
     forwarded_batch.first = forwarded_batch.last = forwarded_batch.bundle.out.size
     forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
     pending.forwarded_batches.append(forwarded_batch)
@@ -763,7 +776,9 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
                 forwarded_batch = pending.forwarded_batches[which]
                 replies = PyBytes_AS_STRING(forwarded_batch.replies)
                 end = reply_end(replies, forwarded_batch.begin, forwarded_batch.end)
-                if pending.may_have_errors and closes_connection(engine, replies + forwarded_batch.begin, end - forwarded_batch.begin):
+                if pending.may_have_errors and closes_connection(
+                    engine, replies + forwarded_batch.begin, end - forwarded_batch.begin
+                ):
                     break
                 add_slice(engine, forwarded_batch, end, out)
     # Break the reference cycle with the forwarded batches.

@@ -2,7 +2,7 @@
 #
 # They return nothing for invalid or rare input. That file then starts again, and so produces every error message.
 
-from libc.math cimport floor, isfinite
+from libc.math cimport floor as c_floor, isfinite
 from libc.stdlib cimport strtod
 
 cdef enum:
@@ -174,13 +174,15 @@ cdef bint write_json_table(JsonCodec* codec, int table) noexcept nogil:
     while lua.next(state, table):
         lua.settop(state, -2)
         key = lua.tonumber(state, -1) if lua.type(state, -1) == IS_NUMBER else 0
-        if key < 1 or floor(key) != key:
+        if key < 1 or c_floor(key) != key:
             lua.settop(state, table)
             return write_json_object(codec, table)
         count, longest = count + 1, max(longest, key)
     if not count:
         return put_json(codec, b"{}", 2)
-    if longest > JSON_MAX_BYTES or (codec.sparse_ratio > 0 and longest > count * codec.sparse_ratio and longest > codec.sparse_safe):
+    if longest > JSON_MAX_BYTES or (
+        codec.sparse_ratio > 0 and longest > count * codec.sparse_ratio and longest > codec.sparse_safe
+    ):
         return False
     for index in range(<int>longest):
         lua.rawgeti(state, table, index + 1)

@@ -55,7 +55,10 @@ cdef bint find_key(const char* base, size_t size, Argument* key) noexcept nogil:
     """Find the second argument of what looks like a request. That is usually a key."""
     cdef size_t cursor = 0
     cdef int64_t length = 0
-    if read_head(base, size, &cursor, c"*", size, &length) != PARSE_COMPLETE or read_head(base, size, &cursor, c"$", size, &length) != PARSE_COMPLETE:
+    if (
+        read_head(base, size, &cursor, c"*", size, &length) != PARSE_COMPLETE
+        or read_head(base, size, &cursor, c"$", size, &length) != PARSE_COMPLETE
+    ):
         return False
     cursor += <size_t>length + 2
     if read_head(base, size, &cursor, c"$", size, &length) != PARSE_COMPLETE or <size_t>length > size - cursor:

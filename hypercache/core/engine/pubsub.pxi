@@ -303,7 +303,9 @@ cdef class FanOut:
                 before = found.get(session, nothing)
                 share = (<SubscriberGroup>before).behind.get(audience.number)
                 if share is None:
-                    share = (<SubscriberGroup>before).behind[audience.number] = SubscriberGroup(None if before is nothing else before, audience.number)
+                    share = (<SubscriberGroup>before).behind[audience.number] = SubscriberGroup(
+                        None if before is nothing else before, audience.number
+                    )
                     all_shares.append(share)
                 found[session] = share
         for session, share in found.items():

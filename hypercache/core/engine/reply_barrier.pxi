@@ -71,12 +71,17 @@ cdef class BarrierBatch:
         return 0
 
     def released(self, fault):
-        """Release the replies. On an error, replace them as `applied` does, or retry reads (`hypercache.resp.execution.failover`)."""
+        """Release the replies.
+
+        On an error, replace them as `applied` does, or retry reads (`hypercache.resp.execution.failover`).
+        """
         cdef Engine engine = self.pending.engine
         if fault is None:
             self.end()
         elif type(fault) is str and fault.startswith(_STALE_READS) and not (engine.clustered or engine.session.forwarded):
-            self.forward_queue.fallback.retry_reads(engine.session, self.entries, self.requests, engine.python_engine.call_here, self.applied)
+            self.forward_queue.fallback.retry_reads(
+                engine.session, self.entries, self.requests, engine.python_engine.call_here, self.applied
+            )
         else:
             self.applied(fault)
 
@@ -91,7 +96,11 @@ cdef class BarrierBatch:
         entries = self.entries
         if self.log is None:
             # A barrier's error also replaces the replies of earlier reads that needed no barrier.
-            entries = [engine.core.entries[pending.reply_slots[i].op] for i in range(pending.count) if pending.reply_slots[i].forwarded_batch < 0]
+            entries = [
+                engine.core.entries[pending.reply_slots[i].op]
+                for i in range(pending.count)
+                if pending.reply_slots[i].forwarded_batch < 0
+            ]
             outcome = outcome[:1] * len(entries)
         pending.own.size, pending.large_strings, pending.may_have_errors = 0, None, True
         for entry, reply in zip(entries, outcome):

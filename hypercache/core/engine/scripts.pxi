@@ -61,9 +61,9 @@ cdef struct Lua:
     void* (*newuserdata)(lua_State* lua, size_t size) noexcept nogil
 
 _LUA_NAMES = (
-    b"lua_createtable lua_gettop lua_settop lua_pushvalue lua_insert lua_rawget lua_rawgeti lua_rawseti lua_setfield lua_pushlstring "
-    b"lua_pushnumber lua_pushboolean lua_pushlightuserdata lua_pushcclosure lua_tolstring lua_tonumber lua_toboolean lua_touserdata "
-    b"lua_type lua_objlen lua_call lua_pcall lua_checkstack lua_gc luaL_ref luaL_unref "
+    b"lua_createtable lua_gettop lua_settop lua_pushvalue lua_insert lua_rawget lua_rawgeti lua_rawseti lua_setfield "
+    b"lua_pushlstring lua_pushnumber lua_pushboolean lua_pushlightuserdata lua_pushcclosure lua_tolstring lua_tonumber "
+    b"lua_toboolean lua_touserdata lua_type lua_objlen lua_call lua_pcall lua_checkstack lua_gc luaL_ref luaL_unref "
     b"lua_next lua_pushnil lua_rawset lua_rawequal lua_replace lua_newuserdata"
 ).split()
 
@@ -302,7 +302,9 @@ cdef class LuaRuntime:
                     request.slot, request.hashed = slot_of(name[1].ptr, name[1].size), hash_of(name[1].ptr, name[1].size)
                 if self.bound and (not core.has_one_key[op] or not self.script_call.keys_count or request.slot != self.slot):
                     return False
-                if engine.table.source_needs and not (core.has_one_key[op] and count > 1 and self.declares(&name[1]) and not core.reaches_keys[op]):
+                if engine.table.source_needs and not (
+                    core.has_one_key[op] and count > 1 and self.declares(&name[1]) and not core.reaches_keys[op]
+                ):
                     return False
                 if names_other_store(engine, &request):
                     return False
@@ -407,7 +409,12 @@ cdef class ScriptBatch:
         cdef LuaRuntime runtime
         cdef uint32_t slot
         cdef size_t size = 0
-        if self.done == self.count or self.replies.size > self.capacity or not core.runs_scripts[op] or not caller.runs_here(request):
+        if (
+            self.done == self.count
+            or self.replies.size > self.capacity
+            or not core.runs_scripts[op]
+            or not caller.runs_here(request)
+        ):
             return False
         if not 3 <= request.count <= 3 + SCRIPT_ARGUMENTS_MAX_COUNT:
             return False
@@ -439,7 +446,8 @@ cdef class ScriptBatch:
         runtime.called_python = False
         runtime.records, runtime.accessed = caller.records, <int>request.slot if keys else NO_SLOT
         runtime.script_call.place, runtime.script_call.named, runtime.script_call.resp3 = known.place, known.named, caller.resp3
-        runtime.script_call.keys_count, runtime.script_call.args_count, runtime.script_call.arguments = <int>keys, request.count - 3 - <int>keys, &a[3]
+        runtime.script_call.keys_count, runtime.script_call.args_count = <int>keys, request.count - 3 - <int>keys
+        runtime.script_call.arguments = &a[3]
         engine = runtime.engine
         engine.last_ms = caller.last_ms
         if engine.store is not caller.store or engine.table is not caller.table:
@@ -474,7 +482,9 @@ cdef class ScriptBatch:
                 core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
             self.caller.note_if_large(&self.requests[self.done], runtime.state.reply.size)
             if runtime.state.reply.ptr[0] == c"-":
-                core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size))
+                core.server.count_error(
+                    core.entries[op], PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size)
+                )
             add(&self.replies, runtime.state.reply.ptr, runtime.state.reply.size)
             self.done += 1
             if runtime.called_python:
@@ -517,7 +527,9 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
     if found is not None:
         # The script was suspended, so its reply is delivered as a deferred reply.
         scheduler.leave(caller.session)
-        caller.add_python_replies(caller.python_engine.defer_reply(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
+        caller.add_python_replies(
+            caller.python_engine.defer_reply(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out
+        )
         return count + 1
     if batch.must_serve_blocked:
         core.server.waiting.serve()

@@ -151,7 +151,12 @@ cdef class SharedState:
         for entry in commands:
             # In scripts, TIME is an ordinary command.
             is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in SPECIAL_COMMANDS)
-            if is_usual and not any(each is entry for each in self.entries) and self.known < COMMANDS_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
+            if (
+                is_usual
+                and not any(each is entry for each in self.entries)
+                and self.known < COMMANDS_MAX_COUNT
+                and len(entry.name) <= NAME_MAX_BYTES
+            ):
                 self.register(self.known, entry, True)
                 self.enable_subcommand(self.known, entry, own.get(entry.name) is entry)
                 if entry.name == "time":

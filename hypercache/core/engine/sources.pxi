@@ -1,5 +1,5 @@
-# Stores with a source of missing keys: a loader or the storage tier. The core runs every command for which the source has nothing to
-# do, and leaves the others to `hypercache.resp.execution.local_run`, which fetches their keys and protects them from eviction.
+# Stores with a source of missing keys: a loader or the storage tier. The core runs every command for which the source has nothing
+# to do, and leaves the others to `hypercache.resp.execution.local_run`, which fetches their keys and protects them from eviction.
 
 cdef enum:
     # `hypercache.resp.table.Needs.VALUE`.
@@ -28,7 +28,11 @@ cdef bint needs_source(Engine engine, Request* request, Argument* a) except -1:
     elif not first:
         find_keys = core.entries[op].find_keys
         for i in () if find_keys is None else find_keys([bytes_of(&a[i]) for i in range(request.count)]):
-            if not 0 < i < request.count or (reads and not is_cached(engine, request, a, i, needs)) or (deletes and is_tracked(engine, &a[i])):
+            if (
+                not 0 < i < request.count
+                or (reads and not is_cached(engine, request, a, i, needs))
+                or (deletes and is_tracked(engine, &a[i]))
+            ):
                 return True
         return False
     last = min(last, request.count - 1) if last >= 0 else request.count + last

@@ -47,7 +47,8 @@ cdef class Transaction:
         for at in range(self.count):
             a = &self.reader.arguments[self.requests[at].first]
             strings = [
-                PyBytes_FromStringAndSize(self.data + <size_t>a[index].ptr, a[index].size) for index in range(self.requests[at].count)
+                PyBytes_FromStringAndSize(self.data + <size_t>a[index].ptr, a[index].size)
+                for index in range(self.requests[at].count)
             ]
             found.append((self.core.entries[self.requests[at].op], strings))
         return found
@@ -165,7 +166,14 @@ cdef inline bint queue_command(Engine engine, Transaction queue, Request* reques
     if op == core.batch_op:
         return False
     # Near the limit, Python counts exactly.
-    if queue.size + ARGUMENT_MIN_BYTES * <size_t>queue.reader.first + request.end - request.begin + engine.reader.large_args_bytes() > QUEUE_MAX_BYTES:
+    if (
+        queue.size
+        + ARGUMENT_MIN_BYTES * <size_t>queue.reader.first
+        + request.end
+        - request.begin
+        + engine.reader.large_args_bytes()
+        > QUEUE_MAX_BYTES
+    ):
         return False
     if core.lacks_features and core.wants_feature[op]:
         return False

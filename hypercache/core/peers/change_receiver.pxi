@@ -88,7 +88,9 @@ cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
     return True
 
 
-cdef bint apply_unit(PeerConnection conn, ApplyTarget target, uint64_t latest_ms, const uint8_t* batch, const uint8_t* end) except -1:
+cdef bint apply_unit(
+    PeerConnection conn, ApplyTarget target, uint64_t latest_ms, const uint8_t* batch, const uint8_t* end
+) except -1:
     """Apply a unit if it is next in order and fits without eviction. Otherwise return False, so that Python checks it."""
     cdef const uint8_t* head = batch - UNIT_HEAD_BYTES
     cdef int64_t first
@@ -127,14 +129,19 @@ cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
     if frame.size < REPLICATE_HEAD_BYTES or ptr[0] != SET_OPERATION:
         return False
     name = Argument(<const char*>ptr + REPLICATE_HEAD_BYTES, ptr[1])
-    if frame.size != REPLICATE_HEAD_BYTES + name.size + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6) or hc_u32(ptr + 6) > INLINE_MAX_BYTES:
+    if (
+        frame.size != REPLICATE_HEAD_BYTES + name.size + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6)
+        or hc_u32(ptr + 6) > INLINE_MAX_BYTES
+    ):
         return False
     key = Argument(name.ptr + name.size, hc_u32(ptr + 2))
     value = Argument(key.ptr + key.size, hc_u32(ptr + 6))
     if conn.table is None:
         handler = conn.handler_for(REPLICATE_DATA)
         conn.store = bytes_of(&name)
-        store = handler.store_of_non_member(conn.peer, conn.store, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
+        store = (
+            handler.store_of_non_member(conn.peer, conn.store, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
+        )
         if store is None or type(store.table) is not Table or not (<Table>store.table).direct:
             return False
         conn.table = store.table

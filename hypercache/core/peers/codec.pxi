@@ -8,7 +8,8 @@ cdef extern from "Python.h":
     object PyUnicode_DecodeUTF8(const char* text, Py_ssize_t size, const char* errors)
 
 cdef enum:
-    NUMBER_PART, FLAG_PART, RESERVED_PART, FIXED_PART, ANNOUNCING_PART, BLOB_PART, TEXT_PART, SHORT_TEXT_PART, REST_PART, ENTRIES_PART
+    NUMBER_PART, FLAG_PART, RESERVED_PART, FIXED_PART, ANNOUNCING_PART
+    BLOB_PART, TEXT_PART, SHORT_TEXT_PART, REST_PART, ENTRIES_PART
 
 cdef enum:
     # Python makes fewer copies of a longer field.
@@ -18,7 +19,8 @@ cdef enum:
 
 cdef dict _PART_KINDS = {
     "Number": NUMBER_PART, "Flag": FLAG_PART, "Reserved": RESERVED_PART, "Fixed": FIXED_PART, "Length": ANNOUNCING_PART,
-    "Count": ANNOUNCING_PART, "Blob": BLOB_PART, "Text": TEXT_PART, "ShortText": SHORT_TEXT_PART, "Rest": REST_PART, "Entries": ENTRIES_PART,
+    "Count": ANNOUNCING_PART, "Blob": BLOB_PART, "Text": TEXT_PART, "ShortText": SHORT_TEXT_PART, "Rest": REST_PART,
+    "Entries": ENTRIES_PART,
 }
 
 
@@ -162,7 +164,11 @@ cdef class Layout:
                     reserve(out, 1)[0] = <char>size
                     out.size += 1
                 add(out, text, size)
-            if part.kind != SHORT_TEXT_PART and part.kind != REST_PART and not put_part(out.ptr + begin, &self.parts[part.offset], size):
+            if (
+                part.kind != SHORT_TEXT_PART
+                and part.kind != REST_PART
+                and not put_part(out.ptr + begin, &self.parts[part.offset], size)
+            ):
                 return False
         return True
 
@@ -197,7 +203,7 @@ cdef class Layout:
         cdef const uint8_t* fixed = data + cursor[0]
         cdef list fields = [], entries
         cdef LayoutField* part
-        cdef uint64_t size
+        cdef uint64_t size, _
         cdef int i
         if end - cursor[0] < self.fixed_bytes:
             return None
@@ -212,7 +218,7 @@ cdef class Layout:
                 fields.append(PyBytes_FromStringAndSize(<const char*>fixed + part.offset, part.size))
             elif part.kind == ENTRIES_PART:
                 entries = []
-                for size in range(number_of_part(fixed, &self.parts[part.offset])):
+                for _ in range(number_of_part(fixed, &self.parts[part.offset])):
                     entry = (<Layout>self.entries[i]).read(data, cursor, end)
                     if entry is None:
                         return None
@@ -270,7 +276,11 @@ cdef class Layout:
             length = hc_u32(frame + 6)
             if hc_u32(frame) != MAGIC or frame[4] != (BASE if extended is None else EXTENDED) or frame[5] != self.type:
                 break
-            if length > limit or length > end - pos - FRAME_HEAD_BYTES or crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10):
+            if (
+                length > limit
+                or length > end - pos - FRAME_HEAD_BYTES
+                or crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10)
+            ):
                 break
             cursor = 0
             if extended is None:

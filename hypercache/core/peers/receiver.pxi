@@ -91,7 +91,10 @@ cdef class PeerConnection(Sender):
         self.receive(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms)
 
     def handle_frames(self, list frames not None):
-        """Handle the frames that the highest layer passed up. Return False, with nothing done, unless the core is calling the layers."""
+        """Handle the frames that the highest layer passed up.
+
+        Return False, with nothing done, unless the core is calling the layers.
+        """
         if self.in_layers:
             handle_layer_output(self, frames)
             return True
@@ -343,7 +346,11 @@ cdef inline int append_input(OutputBuffer* buffer, const char* data, size_t size
     """Append part of an input of `total` bytes, 0 if unknown. Space for the next read is reserved too, which avoids a move."""
     cdef size_t missing = total - min(total, buffer.size + size)
     if size:
-        memcpy(reserve_input(buffer, size + (min(missing, <size_t>PEER_READ_BYTES) + 2 * TLS_RECORD_BYTES if missing else 0)), data, size)
+        memcpy(
+            reserve_input(buffer, size + (min(missing, <size_t>PEER_READ_BYTES) + 2 * TLS_RECORD_BYTES if missing else 0)),
+            data,
+            size,
+        )
         buffer.size += size
     return 0
 
@@ -373,7 +380,11 @@ cdef class CommandExecutor:
 
     cdef bint serves(self, PeerConnection conn, const uint8_t* head) except -1:
         """Return whether the command handler would return this executor for a message."""
-        if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not (self.engine.table.direct or self.engine.table.readable):
+        if (
+            self.resp != head[1]
+            or not is_named(self.store, head + 3, head[0])
+            or not (self.engine.table.direct or self.engine.table.readable)
+        ):
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
             return False
@@ -444,7 +455,9 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             # The response may be ready at once and must follow the earlier ones.
             conn.fast_path_only = False
             conn.send(False)
-            chunks = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
+            chunks = (
+                engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
+            )
             conn.link.answer(executor.runner.answer(b"".join(chunks), sent_count), COMMAND, frame.exchange)
             executor.runner.handler.changed()
     except Exception:

@@ -27,7 +27,9 @@ def apply_records(store, bytes data not None, int64_t latest_ms, has_room, bint 
     return apply_batch(store, pos, pos + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
 
 
-cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
+cdef int64_t apply_batch(
+    store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False
+) except -2:
     """Apply the records of a SlotRecords payload given as a pointer range."""
     cdef uint32_t count, index
     cdef size_t key_bytes, value_bytes
@@ -92,8 +94,15 @@ def run_simple_sets(Table table not None, list requests not None, Py_ssize_t pos
     cdef int count = LOOKUP_BATCH_COUNT, i
     while count == LOOKUP_BATCH_COUNT:
         count = 0
-        while count < LOOKUP_BATCH_COUNT and pos + count < len(requests) and is_plain_set(requests[pos + count], &keys[count], &values[count]):
-            sought[count].slot, sought[count].hashed = slot_of(keys[count].ptr, keys[count].size), hash_of(keys[count].ptr, keys[count].size)
+        while (
+            count < LOOKUP_BATCH_COUNT
+            and pos + count < len(requests)
+            and is_plain_set(requests[pos + count], &keys[count], &values[count])
+        ):
+            sought[count].slot, sought[count].hashed = (
+                slot_of(keys[count].ptr, keys[count].size),
+                hash_of(keys[count].ptr, keys[count].size),
+            )
             prefetch_slot(&table.root, sought[count].slot)
             count += 1
         for i in range(count):

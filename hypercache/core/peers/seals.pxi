@@ -96,7 +96,9 @@ cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t no
         free(buffered.ptr)
     if (was_buffered or pos < size) and not conn.peer.ended:
         conn.peer.last_received = conn.seconds()
-        conn.peer.note_unfinished(size - pos + conn.partial.size + conn.peer.decoder.pending_bytes, conn.seal_size, progress=pos > 0)
+        conn.peer.note_unfinished(
+            size - pos + conn.partial.size + conn.peer.decoder.pending_bytes, conn.seal_size, progress=pos > 0
+        )
     return 0
 
 

@@ -30,7 +30,9 @@ cdef int evict(Table table) except -1:
     cdef Victim worst[SAMPLED_MAX_COUNT]
     cdef Victim* each
     cdef int samples = min(max(table.samples, 1), SAMPLED_MAX_COUNT)
-    cdef int wanted = <int>min(<uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT), 1 + (table.root.count >> EVICTED_SHARE_BITS))
+    cdef int wanted = <int>min(
+        <uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT), 1 + (table.root.count >> EVICTED_SHARE_BITS)
+    )
     cdef int i, index, count, chosen = 0, evicted = 0
     if table.dirty is not None and not table.alone:
         wanted = 1
@@ -255,11 +257,11 @@ cdef int sample_records(Table table, Record** found, int count, bint expiring, o
 cdef int sample_leaf(Table table, Node* leaf, Record** found, int have, int count, bint expiring, bint around) noexcept:
     """Add records of a leaf to `found`, starting at a random bucket, until it has `count`. Return the new total."""
     cdef uint64_t* entries = <uint64_t*>leaf.ptr
-    cdef uint32_t pos = <uint32_t>(table.next_random() % leaf.size), step
+    cdef uint32_t pos = <uint32_t>(table.next_random() % leaf.size), _
     # A scan that wraps around visits a leaf twice, so skip duplicates.
     cdef int before = have if around else 0, known
     cdef Record* record
-    for step in range(leaf.size):
+    for _ in range(leaf.size):
         if entries[pos]:
             record = record_in(entries[pos])
             if not expiring or record.key_size & EXPIRES:

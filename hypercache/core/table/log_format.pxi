@@ -408,7 +408,9 @@ cdef class RecordApplier:
         if clock > table.clock:
             table.clock = clock
         if operation != DELETE_RECORD:
-            table.write(key, size, value.ptr, value.size, kind, deadline, clock, origin, slot, hashed, &tags if tags.size else NULL, False)
+            table.write(
+                key, size, value.ptr, value.size, kind, deadline, clock, origin, slot, hashed, &tags if tags.size else NULL, False
+            )
             if self.has_tombstones:
                 self.tombstones.discard(slot, PyBytes_FromStringAndSize(key, size))
             return APPLIED

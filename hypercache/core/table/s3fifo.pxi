@@ -1,7 +1,7 @@
 # The eviction policy `s3fifo`. `hypercache.store.s3fifo` is the reference implementation and describes the algorithm.
 #
-# - The small queue is a list of blocks, so it grows and shrinks without copying. An entry names a record by its slot and hash, because
-#   records move and are freed without notice. An entry whose record is gone is skipped.
+# - The small queue is a list of blocks, so it grows and shrinks without copying. An entry names a record by its slot and hash,
+#   because records move and are freed without notice. An entry whose record is gone is skipped.
 # - The main part has no queue: the table's clock hand (eviction.pxi) visits its records.
 # - The ghost table has buckets of 16-bit fingerprints. Each bucket is a FIFO queue.
 #
@@ -145,9 +145,9 @@ cdef bint take_from_queue(Table table, slots, Victim* found) except -1:
     cdef S3Fifo* fifo = &table.s3fifo
     cdef QueueEntry entry
     cdef Record* record
-    cdef int step
+    cdef int _
     measure_replica_share(table)
-    for step in range(VICTIM_STEPS_COUNT):
+    for _ in range(VICTIM_STEPS_COUNT):
         if not is_queue_above(table, 0):
             break
         entry = pop_entry(table)

@@ -112,7 +112,12 @@ cdef class Snapshot:
         return 0
 
     cdef tuple tuple_of(self, Record* record):
-        return key_of(record), tagged_value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.table.own))
+        return (
+            key_of(record),
+            tagged_value_of(record),
+            deadline_of(record),
+            stamp_from(record.clock, origin_of(record, self.table.own)),
+        )
 
     cdef inline bint passed(self, uint32_t slot, uint64_t hashed) noexcept:
         """Return whether the cursor has passed a key's leaf."""

@@ -278,14 +278,16 @@ cdef class Table:
             tags = &tag_list
         if type(value) is bytes and PyBytes_GET_SIZE(value) <= INLINE_MAX_BYTES:
             return self.write(
-                at, size, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0, deadline, clock, origin, slot, hashed, tags, modifies
+                at, size, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0,
+                deadline, clock, origin, slot, hashed, tags, modifies
             ) == 1
         if type(value) is not bytes and pack(value, room, &packed):
             return self.write(at, size, packed.ptr, packed.size, PACKED, deadline, clock, origin, slot, hashed, tags, modifies) == 1
         text = None if type(value) is bytes else compacted(value)
         if text is not None:
             return self.write(
-                at, size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), PACKED, deadline, clock, origin, slot, hashed, tags, modifies
+                at, size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), PACKED,
+                deadline, clock, origin, slot, hashed, tags, modifies
             ) == 1
         if type(value) is bytes:
             held.weight = allocation_size(PyBytes_GET_SIZE(value) + BYTES_HEAD)
@@ -293,7 +295,9 @@ cdef class Table:
             value = to_large(value)
             held.weight = collection_memory(value)
         held.value = <PyObject*>value
-        new = self.write(at, size, <const char*>&held, sizeof(ObjectRef), OBJECT, deadline, clock, origin, slot, hashed, tags, modifies)
+        new = self.write(
+            at, size, <const char*>&held, sizeof(ObjectRef), OBJECT, deadline, clock, origin, slot, hashed, tags, modifies
+        )
         Py_INCREF(value)
         return new == 1
 
@@ -711,7 +715,6 @@ cdef class Table:
         cdef DetachedTree tree
         cdef Node* node
         cdef Node* group
-        cdef RecordArray found
         cdef Py_ssize_t used = 0
         node = self.slot_node(slot)
         if node == NULL or not node.count:
@@ -877,7 +880,11 @@ cdef class Table:
             whole = HEAD_BYTES + size + length + tail_size(flags) + extension_size(tag_list.size, count_tags(tag_list))
         if record == NULL:
             record = <Record*>hc_alloc(usable_size(whole))
-            if record == NULL or (entry == NULL and not reserve_bucket(node, &used)) or (is_extended and not reserve_tags(self, tag_list)):
+            if (
+                record == NULL
+                or (entry == NULL and not reserve_bucket(node, &used))
+                or (is_extended and not reserve_tags(self, tag_list))
+            ):
                 free(record)
                 shrink_path(&path, &used)
                 self.account(used)
@@ -930,7 +937,11 @@ cdef class Table:
         if not deadline and self.overwrite(key, value, kind, slot, hashed):
             return self.note_set(key, slot, False)
         return self.note_set(
-            key, slot, self.write(key.ptr, key.size, value.ptr, value.size, kind, deadline, self.clock, self.own, slot, hashed, NULL, modifies)
+            key,
+            slot,
+            self.write(
+                key.ptr, key.size, value.ptr, value.size, kind, deadline, self.clock, self.own, slot, hashed, NULL, modifies
+            ),
         )
 
     cdef inline int note_set(self, Argument* key, uint32_t slot, bint new) except -1:
@@ -959,7 +970,9 @@ cdef class Table:
         # The first comparison also fails if any flag is set.
         if record.key_size != key.size or record.value_size == OBJECT or value.size >= PACKED:
             return False
-        if value_size(record) != value.size and allocation_size(size_of(record)) != allocation_size(HEAD_BYTES + key.size + value.size):
+        if value_size(record) != value.size and allocation_size(size_of(record)) != allocation_size(
+            HEAD_BYTES + key.size + value.size
+        ):
             return False
         record.clock = self.clock
         record.value_size = <uint32_t>value.size | kind
@@ -1033,7 +1046,9 @@ cdef class Table:
         if extension_of(old) != NULL or origin == EXTENSION_MARK:
             return rewrite_record(self, old, slot, hashed, deadline, clock, origin)
         had = 1 if old.key_size & EXPIRES else 0
-        flags = old.key_size & (KEY_MAX_BYTES | AFTER_SNAPSHOT) | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
+        flags = (
+            old.key_size & (KEY_MAX_BYTES | AFTER_SNAPSHOT) | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
+        )
         whole = HEAD_BYTES + key_size(old) + value_size(old) + tail_size(flags)
         used = allocation_size(whole) - allocation_size(size_of(old))
         kept = younger and not old.key_size & AFTER_SNAPSHOT

@@ -142,7 +142,9 @@ cdef class TagIndex:
             if shared < 0:
                 entries.count += 1
                 self.entry_count += 1
-            set_tag_entry(entries, entries.count - 1 if shared < 0 else positions_of(old)[shared].index, <uint64_t>record | number << 48)
+            set_tag_entry(
+                entries, entries.count - 1 if shared < 0 else positions_of(old)[shared].index, <uint64_t>record | number << 48
+            )
             number += 1
 
     cdef void unlink(self, Record* record) noexcept:

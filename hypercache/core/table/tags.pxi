@@ -1,4 +1,5 @@
-# Tag lists: reading, building and validating them, and the encoding of a tagged value. `hypercache.values.tags` defines both formats.
+# Tag lists: reading, building and validating them, and the encoding of a tagged value. `hypercache.values.tags` defines both
+# formats.
 
 cdef enum:
     TAGGED_CODE = 7
@@ -86,11 +87,15 @@ cdef object tagged_value_of(Record* record):
     return Tagged(value_of(record), bytes_of(&tags)) if tags.size else value_of(record)
 
 
-cdef int set_tagged(Table table, Argument* key, Argument* value, Argument* tags, int64_t deadline, uint32_t slot, uint64_t hashed) except -1:
+cdef int set_tagged(
+    Table table, Argument* key, Argument* value, Argument* tags, int64_t deadline, uint32_t slot, uint64_t hashed
+) except -1:
     """Like `Table.set`, for a string with tags."""
     table.clock += 1
     return table.note_set(
-        key, slot, table.write(key.ptr, key.size, value.ptr, value.size, 0, deadline, table.clock, table.own, slot, hashed, tags, False)
+        key,
+        slot,
+        table.write(key.ptr, key.size, value.ptr, value.size, 0, deadline, table.clock, table.own, slot, hashed, tags, False),
     )
 
 

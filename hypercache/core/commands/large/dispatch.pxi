@@ -52,7 +52,9 @@ cdef bint run_on_large(Engine engine, Request* request, Argument* a, Record* rec
     if family_of(op) == FAMILY_STREAM:
         return type(value) is Stream and run_on_stream(engine, request, a, record, value, out)
     if engine.core.writes[op]:
-        if engine.table.copies or (op in (LPUSH, RPUSH, LPUSHX, RPUSHX, ZADD, ZINCRBY, GEOADD) and has_blocked_client(engine, &a[1])):
+        if engine.table.copies or (
+            op in (LPUSH, RPUSH, LPUSHX, RPUSHX, ZADD, ZINCRBY, GEOADD) and has_blocked_client(engine, &a[1])
+        ):
             return False
     engine.core.replicate_as = None
     outcome = run_on_kind(engine, request, a, value, out)
@@ -63,7 +65,8 @@ cdef bint run_on_large(Engine engine, Request* request, Argument* a, Record* rec
     if outcome == UNCHANGED:
         engine.table.count_use(record)
     else:
-        commit_in_place(engine, &a[1], request.slot, request.hashed, record, value, engine.core.replicate_as or command_to_replicate(engine, request))
+        command = engine.core.replicate_as or command_to_replicate(engine, request)
+        commit_in_place(engine, &a[1], request.slot, request.hashed, record, value, command)
     return True
 
 
@@ -89,7 +92,11 @@ cdef bint may_outgrow(Request* request, Argument* a, Record* record) noexcept no
         size += packed_size(a[i].size) + SCORE_BYTES
     if size > COMPACT_MAX_BYTES - PACKED_HEAD_BYTES or <uint32_t>request.count > COMPACT_MAX_COUNT:
         return True
-    return record != NULL and open_record(record, value_ptr(record)[0], &value) and value.count + <uint32_t>request.count > COMPACT_MAX_COUNT
+    return (
+        record != NULL
+        and open_record(record, value_ptr(record)[0], &value)
+        and value.count + <uint32_t>request.count > COMPACT_MAX_COUNT
+    )
 
 
 cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, OutputBuffer* out) except -1:
@@ -180,7 +187,7 @@ cdef bint pack_large(object value, char* buffer, Argument* string) except -1:
     cdef ListPosition element
     cdef ScorePosition spot
     cdef ScoreItem* scored
-    cdef uint32_t index
+    cdef uint32_t index, _
     cdef double score
     cdef int code
     if not is_small_again(len(value), collection_memory(value)):
@@ -198,7 +205,7 @@ cdef bint pack_large(object value, char* buffer, Argument* string) except -1:
     elif kind is LargeSortedSet:
         code = ZSET_CODE
         spot.block = spot.offset = 0
-        for index in range((<LargeSortedSet>value).entries.count):
+        for _ in range((<LargeSortedSet>value).entries.count):
             scored = next_item(&(<LargeSortedSet>value).ranks, &spot)
             view_member(scored.row, &each)
             score = scored.score
@@ -280,7 +287,11 @@ cdef int reply_random_entries(Engine engine, Request* request, Argument* a, Dict
         return UNCHANGED
     if request.count == 4 and op == HRANDFIELD:
         paired = is_word(&a[3], b"WITHVALUES", 10)
-    if request.count != 3 + paired or not to_int64(a[2].ptr, a[2].size, &wanted) or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT:
+    if (
+        request.count != 3 + paired
+        or not to_int64(a[2].ptr, a[2].size, &wanted)
+        or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT
+    ):
         return FALLBACK
     positions = drawn(engine.core.server.rng, range(entries.count), wanted) if wanted else ()
     add_number(out, c"*", len(positions) * (2 if paired and not engine.resp3 else 1))

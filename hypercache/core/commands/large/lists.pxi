@@ -331,7 +331,9 @@ cdef list pop_command(Engine engine, Argument* key, int64_t count, bint left):
     return None if engine.table.dirty is None else [b"lpop" if left else b"rpop", bytes_of(key), b"%d" % count]
 
 
-cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target, bint from_left, bint to_left, OutputBuffer* out) except -1:
+cdef bint move_large_element(
+    Engine engine, KeyLookup* source, KeyLookup* target, bint from_left, bint to_left, OutputBuffer* out
+) except -1:
     """`move_element` if either list is large. Return False, with nothing changed, to fall back to Python."""
     cdef PackedReader packed
     cdef PackedBuilder rest, builder
@@ -362,7 +364,13 @@ cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target
             raise MemoryError
         by = None
         if engine.table.dirty is not None:
-            by = [b"lmove", bytes_of(source.key), bytes_of(source.key), b"left" if from_left else b"right", b"left" if to_left else b"right"]
+            by = [
+                b"lmove",
+                bytes_of(source.key),
+                bytes_of(source.key),
+                b"left" if from_left else b"right",
+                b"left" if to_left else b"right",
+            ]
         commit_in_place(engine, source.key, source.slot, source.hashed, source.record, one, by)
     else:
         if (rest.count if one is None else one.chunks.total) == 1 and not can_delete(engine):
@@ -390,7 +398,9 @@ cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target
             store_packed(engine, source, &rest, LIST_CODE)
         else:
             drop_elements(&one.chunks, 1, from_left)
-            commit_in_place(engine, source.key, source.slot, source.hashed, source.record, one, pop_command(engine, source.key, 1, from_left))
+            commit_in_place(
+                engine, source.key, source.slot, source.hashed, source.record, one, pop_command(engine, source.key, 1, from_left)
+            )
         if other is None:
             store_packed(engine, target, &builder, LIST_CODE)
         else:

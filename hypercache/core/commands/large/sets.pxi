@@ -167,7 +167,9 @@ cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet
     cdef int64_t wanted = 1
     cdef Argument string
     cdef list taken = []
-    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)):
+    if request.count > 3 or (
+        request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)
+    ):
         return FALLBACK
     if entries.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT or (wanted >= entries.count and not can_delete(engine)):
         return FALLBACK
@@ -187,7 +189,9 @@ cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet
     return CHANGED
 
 
-cdef bint combine_large(Engine engine, Request* request, Argument* a, KeyLookup* found, int count, int64_t most, OutputBuffer* out) except -1:
+cdef bint combine_large(
+    Engine engine, Request* request, Argument* a, KeyLookup* found, int count, int64_t most, OutputBuffer* out
+) except -1:
     """`run_on_sets` if any of the sets is large. Return False to fall back to Python."""
     cdef int op = request.op, pos, smallest = 0
     cdef bint stores = op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE)

@@ -118,11 +118,11 @@ cdef class LargeSortedSet:
         cdef ScoreItem* each
         cdef ScorePosition spot
         cdef Argument string
-        cdef int64_t index
+        cdef int64_t _
         if not dict_copy(&self.entries, &copy.entries, zset_payload_size):
             raise MemoryError
         spot.block = spot.offset = 0
-        for index in range(self.ranks.total):
+        for _ in range(self.ranks.total):
             each = next_item(&self.ranks, &spot)
             view_member(each.row, &string)
             if not score_index_insert(&copy.ranks, each.score, dict_find(&copy.entries, &string)):
@@ -134,10 +134,10 @@ cdef class LargeSortedSet:
         cdef OutputBuffer out
         cdef ScoreItem* each
         cdef ScorePosition spot
-        cdef int64_t index
+        cdef int64_t _
         spot.block = spot.offset = 0
         begin_encoding(&out, 2 * self.ranks.total)
-        for index in range(self.ranks.total):
+        for _ in range(self.ranks.total):
             each = next_item(&self.ranks, &spot)
             encode_string(&out, entry_member(each.row), each.row.size)
             encode_score(&out, each.score)
@@ -241,8 +241,8 @@ cdef void drop_span(LargeSortedSet value, Span* span) noexcept nogil:
     """Remove a non-empty range of members."""
     cdef ScorePosition spot = position_of_rank(&value.ranks, span.begin)
     cdef Argument string
-    cdef int64_t index
-    for index in range(span.end - span.begin):
+    cdef int64_t _
+    for _ in range(span.end - span.begin):
         view_member(next_item(&value.ranks, &spot).row, &string)
         dict_free_entry(&value.entries, dict_unlink(&value.entries, &string), DOUBLE_BYTES)
     score_index_remove_range(&value.ranks, span.begin, span.end)
@@ -312,7 +312,11 @@ cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSo
     if op == ZADD:
         return add_large_members(engine, request, a, value, out)
     if op == GEOADD:
-        return add_large_members(engine, &placing.request, placing.texts, value, out) if parse_geoadd(request, a, &placing) else FALLBACK
+        return (
+            add_large_members(engine, &placing.request, placing.texts, value, out)
+            if parse_geoadd(request, a, &placing)
+            else FALLBACK
+        )
     if op == ZINCRBY:
         if count != 4 or not to_score(a[2].ptr, a[2].size, &score):
             return FALLBACK
@@ -404,7 +408,9 @@ cdef int pop_large_members(Engine engine, Request* request, Argument* a, LargeSo
     return CHANGED if wanted else UNCHANGED
 
 
-cdef list pop_scores(Engine engine, Argument* key, LargeSortedSet value, int64_t count, bint highest, bint nested, OutputBuffer* out):
+cdef list pop_scores(
+    Engine engine, Argument* key, LargeSortedSet value, int64_t count, bint highest, bint nested, OutputBuffer* out
+):
     """Pop `count` members, which must exist, into the reply. Return the command to replicate."""
     cdef Ranked ranked = value.ranked()
     cdef Span span

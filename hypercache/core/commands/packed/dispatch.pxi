@@ -97,12 +97,12 @@ cdef inline bint fits(PackedBuilder* builder, int code) noexcept nogil:
 cdef inline bint find_string(PackedReader* value, Argument* wanted, int step, Argument* found) noexcept nogil:
     """Advance the cursor past the first string equal to `wanted`, comparing every `step`-th item."""
     cdef Argument other
-    cdef int skipped
+    cdef int _
     while value.count:
         next_string(value, found)
         if is_same(found, wanted):
             return True
-        for skipped in range(step - 1):
+        for _ in range(step - 1):
             next_string(value, &other)
     return False
 
@@ -197,7 +197,12 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
         outcome = change_list(request, a, &builder, out)
     else:
         outcome = change_zset(engine, request, a, &builder, out)
-    if expires and outcome == CHANGED and builder.count and not (fits(&builder, code) and keep_deadlines(&builder, &value, request, a, &text)):
+    if (
+        expires
+        and outcome == CHANGED
+        and builder.count
+        and not (fits(&builder, code) and keep_deadlines(&builder, &value, request, a, &text))
+    ):
         out.size = replies
         return False
     if not outcome or not fits(&builder, code) or (not builder.count and outcome == CHANGED and not can_delete(engine)):

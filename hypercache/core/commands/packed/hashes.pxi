@@ -136,7 +136,9 @@ cdef int add_to_field(Engine engine, Argument* a, int count, PackedBuilder* buil
     return CHANGED
 
 
-cdef bint keep_deadlines(PackedBuilder* builder, PackedReader* before, Request* request, Argument* a, Argument* whole) noexcept nogil:
+cdef bint keep_deadlines(
+    PackedBuilder* builder, PackedReader* before, Request* request, Argument* a, Argument* whole
+) noexcept nogil:
     """Finish a changed hash that had field TTLs. Return False if it has become too large.
 
     HSET clears the TTL of the fields that it sets. Existing fields keep their order, and new ones follow them.

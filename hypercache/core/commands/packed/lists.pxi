@@ -2,7 +2,7 @@
 
 cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count
-    cdef int64_t first = 0, last = 0, size = value.count, index
+    cdef int64_t first = 0, last = 0, size = value.count, index, _
     cdef Argument string
     if op == LLEN:
         if count != 2:
@@ -14,7 +14,7 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* 
         if not -size <= first < size:
             engine.reply_nil(out)
             return True
-        for index in range((first + size if first < 0 else first) + 1):
+        for _ in range((first + size if first < 0 else first) + 1):
             next_string(value, &string)
         add_bulk(out, string.ptr, string.size)
     elif op == LPOS:
@@ -38,7 +38,7 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* 
 
 cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, i
-    cdef int64_t first = 0, last = 0, index
+    cdef int64_t first = 0, last = 0, _
     cdef PackedReader value
     cdef Argument string
     if op in (LPUSH, RPUSH, LPUSHX, RPUSHX):
@@ -73,7 +73,7 @@ cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, Outp
     if op == LSET:
         if not -<int64_t>value.count <= first < <int64_t>value.count:
             return FALLBACK
-        for index in range((first + value.count if first < 0 else first) + 1):
+        for _ in range((first + value.count if first < 0 else first) + 1):
             next_string(&value, &string)
         if not splice(builder, start_of(builder, &string), packed_size(string.size), &a[3]):
             return FALLBACK
@@ -207,7 +207,9 @@ cdef bint is_timeout(Argument* seconds) noexcept nogil:
     return to_int64(seconds.ptr, seconds.size, &number) and 0 <= number < 1 << 30
 
 
-cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint is_empty_reply, OutputBuffer* out) except -1:
+cdef bint pop_first(
+    Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint is_empty_reply, OutputBuffer* out
+) except -1:
     """Pop from the first non-empty list. If `wanted` is 0, pop one element and do not wrap it in an array."""
     cdef KeyLookup found
     cdef PackedReader value

@@ -20,7 +20,9 @@ for _place in range(16):
 
 cdef inline bint is_integral(double score) noexcept nogil:
     """Return whether a score is formatted as an integer."""
-    return -INTEGRAL_SCORE_MAX < score < INTEGRAL_SCORE_MAX and <double><int64_t>score == score and (score != 0 or not signbit(score))
+    return (
+        -INTEGRAL_SCORE_MAX < score < INTEGRAL_SCORE_MAX and <double><int64_t>score == score and (score != 0 or not signbit(score))
+    )
 
 
 cdef int add_score(double score, OutputBuffer* out) except -1:
