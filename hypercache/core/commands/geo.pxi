@@ -375,8 +375,9 @@ cdef bint read_search(Request* request, Argument* a, int i, Source* source, Larg
             search.measured = search.radius >= 0
             i += 2
         elif i + 3 < count and is_word(&a[i], b"BYBOX", 5):
-            if not to_score(a[i + 1].ptr, a[i + 1].size, &search.width) or not to_score(
-                a[i + 2].ptr, a[i + 2].size, &search.height
+            if (
+                not to_score(a[i + 1].ptr, a[i + 1].size, &search.width)
+                or not to_score(a[i + 2].ptr, a[i + 2].size, &search.height)
             ):
                 return False
             if not to_unit(&a[i + 3], &search.unit):

@@ -59,8 +59,9 @@ cdef bint parse_sort(Argument* a, int count, bint may_store, SortOptions* sortin
         elif is_word(&a[at], b"ALPHA", 5):
             sorting.alpha = True
         elif is_word(&a[at], b"LIMIT", 5) and at + 2 < count:
-            if not to_int64(a[at + 1].ptr, a[at + 1].size, &sorting.first) or not to_int64(
-                a[at + 2].ptr, a[at + 2].size, &sorting.maximum
+            if (
+                not to_int64(a[at + 1].ptr, a[at + 1].size, &sorting.first)
+                or not to_int64(a[at + 2].ptr, a[at + 2].size, &sorting.maximum)
             ):
                 return False
             at += 2

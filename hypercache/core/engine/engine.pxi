@@ -316,8 +316,8 @@ cdef class Engine:
         cdef Request requests[BATCH_COUNT]
         cdef RequestParser reader = self.reader
         cdef list others = None
-        cdef int found, i, played = 0, status = PARSE_COMPLETE
-        cdef bint mine
+        cdef int found, i, ran, to_skip = 0, status = PARSE_COMPLETE
+        cdef bint mine, stops
         cdef size_t read = 0
         while status == PARSE_COMPLETE:
             found = self.read_batch(base, size, requests, &status)
@@ -325,8 +325,8 @@ cdef class Engine:
             self.core.serves_peer = self.forwarded
             for i in range(found):
                 self.prefetch_ahead(requests, i, found)
-                if played:
-                    played -= 1
+                if to_skip:
+                    to_skip -= 1
                     continue
                 if others is None and self.try_pending_batch(base, size, requests, i, found):
                     return reader.leave(self.pending.end_at)
@@ -340,40 +340,12 @@ cdef class Engine:
                     if self.must_stop():
                         return reader.leave(requests[i].begin)
                     mine = self.runs_here(&requests[i])
-                if mine and self.queue is not None:
-                    if run_in_multi(self, &requests[i], out):
-                        if self.must_stop():
-                            return reader.leave(requests[i].end)
-                        continue
-                elif mine and requests[i].op == self.core.multi_op:
-                    if run_multi(self, &requests[i], out):
-                        continue
-                elif mine and requests[i].op == self.core.batch_op:
-                    if run_batch(self, &requests[i], out):
-                        if self.must_stop():
-                            return reader.leave(requests[i].end)
-                        continue
-                elif mine and self.core.runs_scripts[requests[i].op] and not self.listens:
-                    # A subscriber's own messages must precede the reply, which only Python ensures.
-                    played = run_scripts(self, &requests[i], found - i, out)
-                    if played:
-                        if self.must_stop():
-                            return reader.leave(requests[i + played - 1].end)
-                        played -= 1
-                        continue
-                elif mine and self.execute(&requests[i], out):
-                    self.core.ran[self.core.ran_count] = requests[i].op
-                    self.core.ran_count += 1
-                    self.last_op = requests[i].op
-                    self.runs += 1
-                    if out.size + self.large_bytes > self.replies_max:
-                        self.large = True
-                        self.core.record_batch_time()
-                        return reader.leave(requests[i].end)
-                    continue
-                elif mine and self.call(&requests[i], out):
-                    if self.must_stop():
-                        return reader.leave(requests[i].end)
+                stops = False
+                ran = run_in_core(self, &requests[i], found - i, out, &stops) if mine else 0
+                if stops:
+                    return reader.leave(requests[i + ran - 1].end)
+                if ran:
+                    to_skip = ran - 1
                     continue
                 if others is None:
                     others = []
@@ -400,7 +372,6 @@ cdef class Engine:
                     return reader.begin
         if others:
             self.run_in_python(others, read, out)
-            read = 0
         return reader.begin
 
     cdef inline bint try_pending_batch(self, const char* base, size_t size, Request* requests, int pos, int found) except -1:
@@ -1024,6 +995,37 @@ cdef class Engine:
         shed = self.store.shed_tombstones()
         self.core.memory.overhead += <Py_ssize_t>table.deleted.used_bytes - before
         return shed
+
+
+cdef inline int run_in_core(Engine engine, Request* request, int count, OutputBuffer* out, bint* stops) except -1:
+    """Run the first of ``count`` requests, or several consecutive scripts. Return how many ran; 0 to fall back to Python.
+
+    Sets ``stops`` if the requests after them must wait.
+    """
+    cdef int ran
+    if engine.queue is not None:
+        ran = 1 if run_in_multi(engine, request, out) else 0
+    elif request.op == engine.core.multi_op:
+        return 1 if run_multi(engine, request, out) else 0
+    elif request.op == engine.core.batch_op:
+        ran = 1 if run_batch(engine, request, out) else 0
+    elif engine.core.runs_scripts[request.op] and not engine.listens:
+        # A subscriber's own messages must precede the reply, which only Python ensures.
+        ran = run_scripts(engine, request, count, out)
+    elif engine.execute(request, out):
+        engine.core.ran[engine.core.ran_count] = request.op
+        engine.core.ran_count += 1
+        engine.last_op = request.op
+        engine.runs += 1
+        if out.size + engine.large_bytes > engine.replies_max:
+            engine.large = stops[0] = True
+            engine.core.record_batch_time()
+        return 1
+    else:
+        ran = 1 if engine.call(request, out) else 0
+    if ran and engine.must_stop():
+        stops[0] = True
+    return ran
 
 
 cdef inline bint has_excess_tombstones(Table table) except -1:

@@ -392,6 +392,7 @@ cdef class EventLoop:
     cdef int flush_changes(self) except -1:
         """Send pending changes to replicas. End the iteration if Python must handle any of them."""
         cdef Table table
+        cdef dict changed
         self.flushed_ns = monotonic_ns()
         changed, self.changed = self.changed, {}
         try:
@@ -510,8 +511,9 @@ cdef class EventLoop:
             for i in range(1, count):
                 if self.busy_of(&events[i]) < self.busy_of(&events[next]):
                     next = i
-            if self.busy_of(&events[next]) and not self.read(
-                events[next].data.fd, <ClientConnection>self.clients[events[next].data.fd]
+            if (
+                self.busy_of(&events[next])
+                and not self.read(events[next].data.fd, <ClientConnection>self.clients[events[next].data.fd])
             ):
                 if others is None:
                     others = []
@@ -525,8 +527,8 @@ cdef class EventLoop:
 
     cdef inline int64_t busy_of(self, epoll_event* event):
         """Return the sequence number of a busy client's last read, or 0 if Python has taken over."""
-        cdef object conn = self.clients[event.data.fd]
-        return 0 if conn is None else (<ClientConnection>conn).busy
+        cdef ClientConnection conn = <ClientConnection>self.clients[event.data.fd]
+        return 0 if conn is None else conn.busy
 
     cdef inline ssize_t receive(self, int fd, TLSRecords tls, char* buffer, size_t size) except -2:
         """Read up to `size` bytes from a socket, and decrypt them unless `tls` is None. Return the number of bytes to process.

@@ -443,27 +443,16 @@ cdef class PendingBatch:
 
 cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Request* requests, int pos, int found) except -1:
     """Start a pending batch with these requests and those that follow. Return False, with nothing done, to fall back to Python."""
-    cdef RequestParser reader = engine.reader
     cdef PendingBatch pending
-    cdef BarrierBatch gated = None
     cdef ForwardQueue queue
     cdef list long_texts = engine.large_strings
-    cdef size_t long_bytes = engine.large_bytes, begin = requests[pos].begin
-    cdef int index, end, status = PARSE_COMPLETE
+    cdef size_t long_bytes = engine.large_bytes
+    cdef int index, status = PARSE_COMPLETE
     cdef bint writes = False, are_gets = engine.relays
     cdef bint guarded = engine.table.guarded
     if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
         return False
-    if guarded:
-        if not is_on_one_key(engine, &requests[pos]):
-            return False
-        engine.refresh_owned_slots()
-        engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
-    elif engine.clustered:
-        return False
-    elif engine.primaries is None:
-        engine.primaries = engine.router.fast_path_primaries(engine.session)
-    if not engine.primaries:
+    if not find_primaries(engine, &requests[pos], guarded):
         return False
     for index in range(pos, found):
         if index > pos and requests[index].op == engine.core.multi_op:
@@ -495,42 +484,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     # The saved large strings belong to earlier replies.
     engine.large_strings = None
     try:
-        while pos < found:
-            while found > pos and requests[found - 1].end - begin > PENDING_BATCH_BYTES:
-                # The rest goes into the next pending batch.
-                found -= 1
-                status = PARSE_INCOMPLETE
-            if found == pos:
-                break
-            # A write may evict the key of a later command, which then needs the source after all.
-            end = pos + 1 if writes and engine.table.source_needs and has_memory_limit(engine) else found
-            if queue_forwarded(queue, pending, base, &requests[pos], end - pos):
-                run_all_local(pending, &requests[pos], end - pos)
-                if guarded:
-                    gated = add_to_barrier(pending, gated, queue, &requests[pos], end - pos)
-            if reads is not None and pending.count <= JOINED_MAX_COUNT:
-                open_reads(engine, queue, pending, reads, &requests[pos], end - pos)
-            pending.end_at = requests[end - 1].end
-            if not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
-                break
-            if end < found and is_batchable(engine, &requests[end]):
-                pos = end
-                continue
-            if end < found or status != PARSE_COMPLETE:
-                break
-            reader.discard_complete()
-            pos = 0
-            found = engine.read_batch(base, size, requests, &status)
-            for index in range(found):
-                if (
-                    not is_batchable(engine, &requests[index])
-                    or (engine.core.writes[requests[index].op] and not writes)
-                    or (are_gets and requests[index].op != GET)
-                ):
-                    # Keep writes out of a read batch, where they could delay the reads. Keep other commands out of a batch of GETs
-                    # that can be joined.
-                    found = index
-                    break
+        fill_pending_batch(engine, pending, queue, reads, base, size, requests, pos, found, status, guarded, are_gets)
     finally:
         queue.busy -= 1
         pending.large_strings = engine.large_strings
@@ -540,6 +494,75 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         resume_after_round(pending, queue)
     pending.begin()
     return True
+
+
+cdef inline bint find_primaries(Engine engine, Request* first, bint guarded) except -1:
+    """Update `Engine.primaries` for a pending batch. Return False if Python must route the requests."""
+    if guarded:
+        if not is_on_one_key(engine, first):
+            return False
+        engine.refresh_owned_slots()
+        engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
+    elif engine.clustered:
+        return False
+    elif engine.primaries is None:
+        engine.primaries = engine.router.fast_path_primaries(engine.session)
+    return bool(engine.primaries)
+
+
+cdef inline int fill_pending_batch(
+    Engine engine, PendingBatch pending, ForwardQueue queue, reads,
+    const char* base, size_t size, Request* requests, int pos, int found, int status, bint guarded, bint are_gets,
+) except -1:
+    """Forward or run requests until the batch is full. Parse further requests while ``status`` is PARSE_COMPLETE."""
+    cdef RequestParser reader = engine.reader
+    cdef BarrierBatch gated = None
+    cdef size_t begin = requests[pos].begin
+    cdef int end
+    while pos < found:
+        while found > pos and requests[found - 1].end - begin > PENDING_BATCH_BYTES:
+            # The rest goes into the next pending batch.
+            found -= 1
+            status = PARSE_INCOMPLETE
+        if found == pos:
+            break
+        # A write may evict the key of a later command, which then needs the source after all.
+        end = pos + 1 if pending.writes and engine.table.source_needs and has_memory_limit(engine) else found
+        if queue_forwarded(queue, pending, base, &requests[pos], end - pos):
+            run_all_local(pending, &requests[pos], end - pos)
+            if guarded:
+                gated = add_to_barrier(pending, gated, queue, &requests[pos], end - pos)
+        if reads is not None and pending.count <= JOINED_MAX_COUNT:
+            open_reads(engine, queue, pending, reads, &requests[pos], end - pos)
+        pending.end_at = requests[end - 1].end
+        if not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
+            break
+        if end < found and is_batchable(engine, &requests[end]):
+            pos = end
+            continue
+        if end < found or status != PARSE_COMPLETE:
+            break
+        reader.discard_complete()
+        pos = 0
+        found = engine.read_batch(base, size, requests, &status)
+        found = count_batchable(engine, requests, found, pending.writes, are_gets)
+    return 0
+
+
+cdef inline int count_batchable(Engine engine, Request* requests, int found, bint writes, bint are_gets) except -1:
+    """Return how many of the leading requests may extend a pending batch.
+
+    Writes stay out of a read batch, where they could delay the reads. Other commands stay out of a batch of joinable GETs.
+    """
+    cdef int index
+    for index in range(found):
+        if (
+            not is_batchable(engine, &requests[index])
+            or (engine.core.writes[requests[index].op] and not writes)
+            or (are_gets and requests[index].op != GET)
+        ):
+            return index
+    return found
 
 
 cdef inline bytes sole_key(Engine engine, Request* request):
@@ -776,8 +799,9 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
                 forwarded_batch = pending.forwarded_batches[which]
                 replies = PyBytes_AS_STRING(forwarded_batch.replies)
                 end = reply_end(replies, forwarded_batch.begin, forwarded_batch.end)
-                if pending.may_have_errors and closes_connection(
-                    engine, replies + forwarded_batch.begin, end - forwarded_batch.begin
+                if (
+                    pending.may_have_errors
+                    and closes_connection(engine, replies + forwarded_batch.begin, end - forwarded_batch.begin)
                 ):
                     break
                 add_slice(engine, forwarded_batch, end, out)

@@ -122,11 +122,10 @@ cdef class FanOut:
 
     cdef Route route_to(self, int kind, bytes channel):
         cdef tuple name = (kind, channel)
-        cdef object found = self.routes.get(name)
-        cdef Route route
+        cdef Route route = <Route>self.routes.get(name)
         cdef Subscribers subscribers
-        if found is not None:
-            return <Route>found
+        if route is not None:
+            return route
         route = Route()
         route.subscriber_sets, route.heads = [], []
         route.elsewhere = self.channels.has_remote_subscribers(kind, channel)

@@ -839,39 +839,26 @@ cdef class Table:
         cdef Record* record = NULL
         cdef Record* old = NULL
         cdef Node* node
-        cdef int depth, had = 0, has = 1 if deadline else 0
+        cdef int had = 0
         cdef uint32_t flags = <uint32_t>size | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
         cdef size_t whole = HEAD_BYTES + size + length + tail_size(flags)
         cdef bint younger = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
-        cdef Argument tag_list
+        cdef Argument tag_list = Argument(NULL, 0)
         cdef bint is_extended = tags != NULL or origin == EXTENSION_MARK
         if size > KEY_MAX_BYTES or length >= PACKED:
             raise OverflowError("a key or a value is too long")
-        if self.missing_slots is not None and PyByteArray_AS_STRING(self.missing_slots)[slot]:
-            self.missing.discard(PyBytes_FromStringAndSize(key, size))
-        self.end_lease(key, size, slot)
-        if self.flushed:
-            restore(self, slot)
+        prepare_write(self, key, size, slot)
         if not walk(&self.root, slot, hashed, True, &path, &used):
-            shrink_path(&path, &used)
-            self.account(used)
-            raise MemoryError
+            return abort_write(self, &path, used)
         node = path.nodes[path.last]
         entry = entry_of(node, hashed, key, size) if node.ptr != NULL else NULL
-        tag_list.ptr, tag_list.size = NULL, 0
         if entry != NULL:
             old = record_in(entry[0])
             had = 1 if old.key_size & EXPIRES else 0
             if extension_of(old) != NULL:
                 if modifies:
                     tag_list, is_extended = tags_of(old), True
-            elif (
-                not is_extended
-                and old.value_size != OBJECT
-                and kind != OBJECT
-                and allocation_size(size_of(old)) == allocation_size(whole)
-                and (not younger or old.key_size & AFTER_SNAPSHOT)
-            ):
+            elif not is_extended and is_reusable(old, kind, whole, younger):
                 record = old
         if is_extended:
             if tags != NULL:
@@ -886,41 +873,19 @@ cdef class Table:
                 or (is_extended and not reserve_tags(self, tag_list))
             ):
                 free(record)
-                shrink_path(&path, &used)
-                self.account(used)
-                raise MemoryError
+                return abort_write(self, &path, used)
             memcpy(<char*>record + HEAD_BYTES, key, size)
             if old != NULL:
                 record.used = old.used
                 used -= record_memory(old)
-        if younger:
-            flags |= AFTER_SNAPSHOT
-        record.key_size = flags
-        record.clock = clock
-        record.value_size = OBJECT if kind == OBJECT else <uint32_t>length | kind
-        memcpy(value_ptr(record), value, length)
+        fill_record(record, flags | AFTER_SNAPSHOT if younger else flags, clock, value, length, kind)
         set_tail(record, deadline, EXTENSION_MARK if is_extended else origin)
         if is_extended:
             extend_record(self, record, origin, tag_list, old, modifies)
         if record != old:
             used += record_memory(record)
-        if entry == NULL:
-            add_entry(<uint64_t*>node.ptr, node.size, <uint64_t>record | hashed >> 48 << 48)
-            record.used = (COUNTED | self.minute << 8 | USES_FIRST) if self.counts_uses else self.tick
-        else:
-            self.count_use(record)
-            if record != old:
-                entry[0] = <uint64_t>record | hashed >> 48 << 48
-        self.changes += 1
-        path.nodes[SLOT_DEPTH].version = self.changes
-        if entry == NULL or has or had:
-            for depth in range(path.last + 1):
-                node = path.nodes[depth]
-                if entry == NULL:
-                    node.count += 1
-                node.expiring += has - had
-                if has and deadline < node.due:
-                    node.due = deadline
+        index_record(self, node, entry, record, old, hashed)
+        count_write(self, &path, entry == NULL, had, deadline)
         if used:
             self.account(used)
         if old != NULL and record != old:

@@ -1,0 +1,65 @@
+# The steps of `Table.write`, in order.
+
+
+cdef inline int prepare_write(Table table, const char* key, size_t size, uint32_t slot) except -1:
+    """Stop waiting for a key, end its fill lease, and restore its slot after a lazy flush."""
+    if table.missing_slots is not None and PyByteArray_AS_STRING(table.missing_slots)[slot]:
+        table.missing.discard(PyBytes_FromStringAndSize(key, size))
+    table.end_lease(key, size, slot)
+    if table.flushed:
+        restore(table, slot)
+    return 0
+
+
+cdef int abort_write(Table table, Path* path, Py_ssize_t used) except -1:
+    """Free the index nodes that were created for a write, and raise MemoryError."""
+    shrink_path(path, &used)
+    table.account(used)
+    raise MemoryError
+
+
+cdef inline bint is_reusable(Record* old, uint32_t kind, size_t size, bint snapshot_pending) noexcept:
+    """Return whether a record of this kind and size can overwrite the old one. A snapshot may still have to read that."""
+    return (
+        old.value_size != OBJECT
+        and kind != OBJECT
+        and allocation_size(size_of(old)) == allocation_size(size)
+        and (not snapshot_pending or old.key_size & AFTER_SNAPSHOT != 0)
+    )
+
+
+cdef inline void fill_record(
+    Record* record, uint32_t flags, uint64_t clock, const char* value, size_t size, uint32_t kind
+) noexcept:
+    """Write a record's header and value. ``flags`` includes the size of the key."""
+    record.key_size = flags
+    record.clock = clock
+    record.value_size = OBJECT if kind == OBJECT else <uint32_t>size | kind
+    memcpy(value_ptr(record), value, size)
+
+
+cdef inline void index_record(Table table, Node* leaf, uint64_t* entry, Record* record, Record* old, uint64_t hashed) noexcept:
+    """Point the key's index entry at a record, and count the access. ``entry`` is NULL for a new key."""
+    if entry == NULL:
+        add_entry(<uint64_t*>leaf.ptr, leaf.size, <uint64_t>record | hashed >> 48 << 48)
+        record.used = (COUNTED | table.minute << 8 | USES_FIRST) if table.counts_uses else table.tick
+    else:
+        table.count_use(record)
+        if record != old:
+            entry[0] = <uint64_t>record | hashed >> 48 << 48
+
+
+cdef inline void count_write(Table table, Path* path, bint is_new, int had_deadline, int64_t deadline) noexcept:
+    """Update the slot's version, and the key counts and earliest deadlines from the root to the leaf."""
+    cdef Node* node
+    cdef int depth, has_deadline = 1 if deadline else 0
+    table.changes += 1
+    path.nodes[SLOT_DEPTH].version = table.changes
+    if is_new or has_deadline or had_deadline:
+        for depth in range(path.last + 1):
+            node = path.nodes[depth]
+            if is_new:
+                node.count += 1
+            node.expiring += has_deadline - had_deadline
+            if has_deadline and deadline < node.due:
+                node.due = deadline
