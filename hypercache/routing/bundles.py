@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.core._compiled import ForwardedBatch, NodeBatch, Sender
     from hypercache.errors import RequestError
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command as CommandEntry
     from hypercache.routing.forwarding import Forwarding
     from hypercache.wire import Message
 
@@ -50,7 +53,7 @@ class Bundles:
 
             self.queue = ForwardQueue(self, forwarding, timeout, reads)
 
-    def send(self, bundle: Any) -> None:
+    def send(self, bundle: NodeBatch[Session, CommandEntry]) -> None:
         """Send a bundle. If that fails, forward its commands through the general path."""
         forwarding, count, size = self._forwarding, bundle.count, bundle.size
         bundle.deadline = self._clock.seconds() + self._timeout
@@ -71,20 +74,26 @@ class Bundles:
         for forwarded_batch in bundle.untaken():
             forwarding.send(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline))
 
-    def _remember(self, node: int, conn: Any) -> None:
+    def _remember(self, node: int, conn: Sender | None) -> None:
         """Cache the compiled connection for a node's next bundles, and drop those of closed links."""
         if self.queue.connections.get(node) is not conn:
             usable = {each: known for each, known in self.queue.connections.items() if known and known.is_usable}
             self.queue.connections = usable | {node: conn}
 
-    def handle_failure(self, bundle: Any, response: Message | RequestError) -> None:
+    def handle_failure(self, bundle: NodeBatch[Session, CommandEntry], response: Message | RequestError) -> None:
         """Handle an error received instead of a bundle's replies."""
         for forwarded_batch in bundle.untaken():
             self._forwarding.handle_response(
                 bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response
             )
 
-    def handle_remaining(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, valid: bool) -> None:
+    def handle_remaining(
+        self,
+        bundle: NodeBatch[Session, CommandEntry],
+        remaining: list[tuple[ForwardedBatch[Session, CommandEntry], bytes | None]],
+        *,
+        valid: bool,
+    ) -> None:
         """Handle the batches whose replies need inspection. ``valid`` is whether the response was well-formed."""
         forwarding, node = self._forwarding, bundle.node
         if not valid:
@@ -102,7 +111,12 @@ class Bundles:
                 forwarding.send(node, forwarded_batch.session, tasks)
 
     def retry_reads(
-        self, session: Any, entries: list[Any], requests: list[list[bytes]], call: Any, done: Callable[[Any], None]
+        self,
+        session: Session,
+        entries: list[CommandEntry],
+        requests: list[list[bytes]],
+        call: Callable[[CommandEntry, list[bytes]], bytes],
+        done: Callable[[Sequence[bytes]], None],
     ) -> None:
         """Route reads again that ran here after this node had lost their slots. ``done`` gets one reply for each."""
         pending = collect_replies(len(entries), done, self._clock.seconds() + self._timeout, call)

@@ -59,6 +59,11 @@ _PATTERN_MAX_BYTES: Final = 256
 class Awaited(Protocol):
     """Registry of the clients that are blocked on keys."""
 
+    @property
+    def has_claims(self) -> bool:
+        """Whether waiters may be about to get the data of some key."""
+        ...
+
     def changed(self, store: Any, key: bytes) -> None:
         """Signal that a key has changed."""
         ...

@@ -129,4 +129,4 @@ def test_declared_attributes_match_those_that_the_core_looks_up(lookups):
 
 def test_mypy_checks_an_implementation_of_every_protocol():
     checks = (Path(__file__).parents[2] / "tools" / "core_conformance.py").read_text()
-    assert set(re.findall(r"list\[contracts\.(\w+)\]", checks)) == set(members(CONTRACTS))
+    assert set(re.findall(r"list\[contracts\.(\w+)", checks)) == set(members(CONTRACTS))

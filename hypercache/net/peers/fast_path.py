@@ -56,7 +56,7 @@ class FastPath:
         self._decoder = link.decoder
         self.responder = responder
         socket, self.tls = direct_socket(link.transport)
-        self.conn: Any = PeerConnection(self)
+        self.conn = PeerConnection(self)
         # The compiled event loop, which can also read the socket. None if there is none or the transport is wrapped.
         self._event_loop: Any = event_loop_of(socket) if link.factory.wall is time.time else None
 
