@@ -13,8 +13,10 @@ from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
 from pkgutil import resolve_name
+from types import SimpleNamespace
 
 import pytest
+from twisted.internet.task import Clock
 
 import hypercache
 from hypercache.errors import ConfigurationError
@@ -24,6 +26,7 @@ from hypercache.former_names.members import RENAMED
 from hypercache.former_names.modules import MOVED
 from hypercache.former_names.parameters import PARAMETERS
 from hypercache.resp import placement
+from hypercache.storage_tier.write_behind.backfill import Backfill
 from hypercache.wire import tracing
 from tests.resp.exchange import EngineClient
 
@@ -160,6 +163,12 @@ def test_objects_that_a_plugin_gets_have_their_former_members():
     assert session.store.lapsed == {}
     with pytest.raises(TypeError, match="multiple values"):
         keyspace.start_journals(lambda store: None, lapsed=True, invalidated=True)
+
+
+def test_backfill_without_the_progress_argument_attaches_itself_to_the_read_through():
+    reading = SimpleNamespace()
+    backfill = Backfill(None, None, reading, None, members=dict, link_to={}.get, queue_max=1, rate=1, clock=Clock())
+    assert (reading.is_complete, reading.is_settled) == (backfill.is_complete, backfill.is_settled)
 
 
 def test_former_tables_follow_the_current_declarations():

@@ -240,7 +240,7 @@ class Client(Commands):
 
     def _on_connect(self, connection: Connection) -> None:
         if self._near_cache is not None:
-            connection.on_push = self._near_cache.on_push
+            connection.on_push.subscribe(self._near_cache.on_push)
 
     def _on_cluster_change(self, is_lost: bool) -> None:
         if is_lost and self._near_cache is not None:

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, CommandError, LinkLostError
 from hypercache.limits import CLIENT_REQUESTS_MAX_COUNT, CLIENT_UNREAD_MAX_BYTES
+from hypercache.listeners import Listeners
 
 if TYPE_CHECKING:
     from hypercache.client.servers import Address
@@ -58,11 +59,18 @@ _ABANDONED: Final = IgnoredRequest()
 
 
 class Connection(Protocol):
-    """Client side of a RESP connection."""
+    """Client side of a RESP connection.
+
+    Args:
+        call_soon: schedules a call for the end of this reactor iteration, so that its requests are sent in one write.
+        explain: formats the reason for a lost connection.
+    """
 
     transport: Any
 
-    def __init__(self) -> None:
+    def __init__(
+        self, *, call_soon: Callable[[Callable[[], None]], object] | None = None, explain: Callable[[Failure], str] | None = None
+    ) -> None:
         self._reader = hiredis.Reader(replyError=CommandError, notEnoughData=_INCOMPLETE)
         self._pending: deque[Request] = deque()
         self._is_open = False
@@ -75,13 +83,12 @@ class Connection(Protocol):
         self._closing: Deferred[None] | None = None
         self.address: Address = "", 0  # the address that was dialled
         self.silent_ticks = 0  # consecutive ticks with pending requests but no data received
-        # Schedules a call for the end of this reactor iteration, so that its requests are sent in one write.
-        self.call_soon: Callable[[Callable[[], None]], object] = _call_now
-        self.explain: Callable[[Failure], str] = Failure.getErrorMessage  # formats the reason for a lost connection
+        self.call_soon = call_soon or _call_now
+        self.explain = explain or Failure.getErrorMessage
         # Called with RESP3 push messages: pub/sub messages and key invalidations.
-        self.on_push: Callable[[list[Any]], None] = lambda _: None
+        self.on_push: Listeners[[list[Any]]] = Listeners()
         # Called on disconnect, before pending requests fail, so that their retries pick another connection.
-        self.lost: Callable[[LinkLostError], None] = lambda _: None
+        self.lost: Listeners[[LinkLostError]] = Listeners()
 
     def __len__(self) -> int:
         return len(self._pending)

@@ -86,11 +86,9 @@ class Connector:
         raise refusal or UnreachableError("; ".join(errors))
 
     async def _open(self, address: Address, *, tracks: bool) -> Connection:
-        connection = Connection()
+        explain = None if self._tls is None else self._tls.explain
+        connection = Connection(call_soon=partial(self._reactor.callLater, 0), explain=explain)
         connection.address = address
-        connection.call_soon = partial(self._reactor.callLater, 0)
-        if self._tls is not None:
-            connection.explain = self._tls.explain
         last_error: Exception | None = None
         try:
             for endpoint in await self._endpoints(*address):

@@ -85,7 +85,7 @@ class Link:
         self.connection, self.last_error = connection, None
         self.address = connection.address
         self.has_connected = True
-        connection.lost = self._on_disconnect
+        connection.lost.subscribe(self._on_disconnect)
         self._on_change(self)
 
     def _on_failure(self, failure: Failure) -> None:

@@ -81,7 +81,7 @@ class Subscriptions:
             if self._handlers:
                 link.ensure_connected()
             return
-        connection.on_push = self._on_push
+        connection.on_push.subscribe(self._on_push)
         for verb in ("SUBSCRIBE", "PSUBSCRIBE"):
             channels = [channel for each, channel in self._handlers if each == verb]
             if channels:

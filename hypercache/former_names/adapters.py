@@ -44,5 +44,23 @@ def _accept_make_feed(module: ModuleType) -> None:
     module.RingReplicator.__init__ = initialize
 
 
-ADAPTERS: Final = {"replication.stream.feed": _add_holds, "replication.stream.replicator": _accept_make_feed}
+def _default_backfill_progress(module: ModuleType) -> None:
+    """``Backfill`` had no argument for its progress, and attached itself to the read-through."""
+    current = module.Backfill.__init__
+
+    @wraps(current)
+    def initialize(self: Any, keyspace: Any, queue: Any, reading: Any, *arguments: Any, **named: Any) -> None:
+        if "progress" not in named:
+            progress = named["progress"] = module.BackfillProgress()
+            reading.is_complete, reading.is_settled = progress.is_complete, progress.is_settled
+        current(self, keyspace, queue, reading, *arguments, **named)
+
+    module.Backfill.__init__ = initialize
+
+
+ADAPTERS: Final = {
+    "replication.stream.feed": _add_holds,
+    "replication.stream.replicator": _accept_make_feed,
+    "storage_tier.write_behind.backfill": _default_backfill_progress,
+}
 """By module, the function that adapts it when it has been loaded."""

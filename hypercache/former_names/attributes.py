@@ -412,7 +412,14 @@ ATTRIBUTES: Final = {
     "storage_tier.read_through": {"ReadThrough": {"is_whole": "is_complete"}},
     "storage_tier.server.writes": {"WriteHandler": {"poke": "schedule_flush"}},
     "storage_tier.write_behind.back_pressure": {"BackPressure": {"is_held_up": "is_waiting_for_tier"}},
-    "storage_tier.write_behind.backfill": {"Backfill": {"is_whole": "is_complete", "tend": "maintain"}},
+    "storage_tier.write_behind.backfill": {
+        "Backfill": {
+            "is_complete": "progress.is_complete",
+            "is_settled": "progress.is_settled",
+            "is_whole": "progress.is_complete",
+            "tend": "maintain",
+        }
+    },
     "storage_tier.write_behind.blocked_writes": {"BlockedWrites": {"look": "poll"}},
     "storage_tier.write_behind.deltas": {
         "LargeValues": {

@@ -125,7 +125,7 @@ class Node(Commands):
         clients = self._running.clients
         if self._shared is None:
             self._shared = _LocalConnection(clients, self._reactor)
-            self._shared.connection.lost = self._lost
+            self._shared.connection.lost.subscribe(self._lost)
         if not _is_blocking(clients, arguments):
             return self._shared.connection.request(*arguments)
         dedicated = self._idle.pop() if self._idle else _LocalConnection(clients, self._reactor)

@@ -58,7 +58,7 @@ class Role(Service):
         """Start the role."""
         super().startService()
         if isinstance(self._reactor, EpollReactor):
-            self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
+            self._reactor.on_failure.subscribe(lambda: self._reactor.callLater(0, self.on_failure))
         self.admin.waits_for = "the rest of its start"
         self._readiness = ReadinessWait(self.admin.not_ready_reason, self._ready_timeout, self._reactor)
         self.ready = self._readiness.done.addCallback(lambda _: self._log_ready())

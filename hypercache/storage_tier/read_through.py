@@ -76,6 +76,10 @@ class ReadThrough:
     All reachable storage nodes are queried and the latest stamp wins, because each may lag behind the write-behind queues. A
     storage node that is still being backfilled is not trusted while one that may know more is unreachable. All misses of one
     reactor iteration are batched.
+
+    Args:
+        is_complete: returns whether a storage node has a complete copy of a slot.
+        is_settled: returns whether the storage nodes have all local records of a store, apart from queued changes.
     """
 
     needs: Final = Needs.KEY
@@ -89,6 +93,8 @@ class ReadThrough:
         patient: StorageClient,
         *,
         clock: IReactorTime,
+        is_complete: Callable[[int, int], bool] = lambda node_id, slot: True,
+        is_settled: Callable[[Store], bool] = lambda store: True,
     ) -> None:
         self._links = links
         self._queue = queue
@@ -97,10 +103,8 @@ class ReadThrough:
         self._slow_client = patient
         self._clock = clock
         self._outage = Outage(_log, clock, "the storage tier cannot be read", "the storage tier can be read again")
-        # Returns whether a storage node has a complete copy of a slot: ``is_complete(node_id, slot)``.
-        self.is_complete: Callable[[int, int], bool] = lambda node_id, slot: True
-        # Returns whether the storage nodes have all local records of a store, apart from queued changes.
-        self.is_settled: Callable[[Store], bool] = lambda store: True
+        self.is_complete = is_complete
+        self.is_settled = is_settled
         self.pressure = BackPressure(queue, keyspace, lambda store: self.is_settled(store))  # blocks writes while the tier lags
         # Scheduled and running fetches by store and key, so that concurrent misses share one.
         self._fetching: dict[tuple[str, bytes], _Fetch] = {}

@@ -30,6 +30,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 
 from hypercache.core import COMPILED
 from hypercache.limits import LOOP_FAILURES_MAX_COUNT
+from hypercache.listeners import Listeners
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
@@ -126,7 +127,7 @@ class EpollReactor:
         self._internal = internal_readers(reactor) if alone else None
         self._is_shared = self._internal is None
         self.event_loop = compiled_event_loop(self._epoll.fileno(), alone=not self._is_shared)
-        self.on_failure: Callable[[], object] = lambda: None
+        self.on_failure: Listeners[[]] = Listeners()
         # Consecutive iterations that ended with an exception.
         self._failures = 0
         self._has_failed = False

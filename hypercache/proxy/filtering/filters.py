@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.limits import FILTER_BEAT_SECONDS, FILTER_BUILD_SECONDS, FILTER_BUILD_SLICE_COUNT
+from hypercache.listeners import Listeners
 from hypercache.slots import SLOTS
 from hypercache.store.cuckoo import CuckooFilter, hash_of
 
@@ -40,7 +41,7 @@ class Filters:
     def __init__(self) -> None:
         self._filters: dict[str, CuckooFilter] = {}
         self._in_progress: dict[str, CuckooFilter] = {}
-        self.on_change: Callable[[], None] = lambda: None  # called when a filter is created, changed or dropped
+        self.on_change: Listeners[[]] = Listeners()  # called when a filter is created, changed or dropped
 
     @property
     def all(self) -> Mapping[str, CuckooFilter]:

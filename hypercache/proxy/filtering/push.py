@@ -60,7 +60,7 @@ class FilterPusher:
         self._next = 0
         # Updates and bytes sent.
         self.sent = self.sent_bytes = 0
-        filters.on_change = self.schedule_push
+        filters.on_change.subscribe(self.schedule_push)
 
     def link_up(self, link: PeerLink) -> None:
         """Start sending filters to a peer, if it supports and wants them."""

@@ -10,7 +10,7 @@ from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp
-from hypercache.storage_tier.write_behind.backfill import Backfill
+from hypercache.storage_tier.write_behind.backfill import Backfill, BackfillProgress
 from hypercache.storage_tier.write_behind.queue import QueueFile
 from hypercache.storage_tier.write_behind.service import WriteBehind
 from hypercache.wire import NodeType
@@ -52,7 +52,17 @@ class StorageTier:
         self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
         timeout = settings.storage.timeout
         client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_SLOW_REQUEST_SECONDS))
-        self.read_through = ReadThrough(self._links, self.queue, keyspace, client, background_client, clock=reactor)
+        progress = BackfillProgress()
+        self.read_through = ReadThrough(
+            self._links,
+            self.queue,
+            keyspace,
+            client,
+            background_client,
+            clock=reactor,
+            is_complete=progress.is_complete,
+            is_settled=progress.is_settled,
+        )
         rate = settings.replication.rebalance_rate
         # Ensures that every storage node has all records.
         self.backfill = Backfill(
@@ -60,6 +70,7 @@ class StorageTier:
             self.queue,
             self.read_through,
             background_client,
+            progress=progress,
             members=self._members,
             link_to=link_to,
             queue_max=settings.storage.queue,
@@ -94,7 +105,7 @@ class StorageTier:
 
     def stored_until(self, store: Store) -> int | None:
         """Return the stamp up to which the storage tier has all of a store's deletions (`replication.sync.repair.Repair`)."""
-        return self.queue.oldest_stamp() - 1 if self.backfill.is_settled(store) else 0
+        return self.queue.oldest_stamp() - 1 if self.backfill.progress.is_settled(store) else 0
 
     def stats(self) -> Mapping[str, str | int | float]:
         """Return the storage section of INFO."""

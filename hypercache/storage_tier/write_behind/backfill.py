@@ -69,6 +69,25 @@ class _StorageNode:
         self.queried_at = 0.0
 
 
+class BackfillProgress:
+    """What the storage nodes are known to have. `Backfill` updates it."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[int, _StorageNode] = {}
+        self.owned: dict[str, bytes] = {}  # by store, the slots that this node served at the last check
+        self.backings: dict[str, StoreBacking] = {}
+
+    def is_complete(self, node_id: int, slot: int) -> bool:
+        """Return whether a storage node is known to have a complete copy of a slot."""
+        node = self.nodes.get(node_id)
+        return node is not None and bool(node.filled[slot])
+
+    def is_settled(self, store: Store) -> bool:
+        """Return whether the storage nodes have all records of a store's served slots, apart from queued changes."""
+        backing, owned = self.backings.get(store.name), self.owned.get(store.name)
+        return backing is not None and owned is not None and not any(map(gt, owned, backing.settled))
+
+
 class Backfill:
     """Compares records with the storage nodes and queues the missing ones. ``rate`` is the limit in bytes per second."""
 
@@ -79,6 +98,7 @@ class Backfill:
         reading: ReadThrough,
         asking: StorageClient,
         *,
+        progress: BackfillProgress,
         members: Callable[[], Mapping[int, int]],
         link_to: Callable[[int], PeerLink | None],
         queue_max: int,
@@ -96,22 +116,19 @@ class Backfill:
         self._clock = clock
         fails, works = "backfill of storage nodes is failing", "backfill of storage nodes has resumed"
         self._outage = Outage(_log, clock, fails, works)
-        self._nodes: dict[int, _StorageNode] = {}
-        # The slots that this node served at the last check: by store, and their union.
-        self._owned: dict[str, bytes] = {}
+        self.progress = progress
+        # The slots that this node served in any store at the last check.
         self._served: frozenset[int] = frozenset()
-        self._backings: dict[str, StoreBacking] = {}
         # Incremented whenever slot ownership changes.
         self._generation = 0
         self._stopped = False
         self.added = 0  # records queued because a storage node lacked them
-        reading.is_complete, reading.is_settled = self.is_complete, self.is_settled
 
     def back(self, store: Store) -> None:
         """Attach a `StoreBacking` to a store."""
-        if store.name not in self._backings:
-            self._backings[store.name] = StoreBacking(self._queue, store)
-        backing: Any = self._backings[store.name]
+        if store.name not in self.progress.backings:
+            self.progress.backings[store.name] = StoreBacking(self._queue, store)
+        backing: Any = self.progress.backings[store.name]
         store.backing = backing
 
     def stop(self) -> None:
@@ -121,22 +138,12 @@ class Backfill:
     @property
     def unsettled(self) -> int:
         """The number of served slots that may have records missing from a storage node, summed over all stores."""
-        return sum(sum(map(gt, owned, self._backings[name].settled)) for name, owned in self._owned.items())
+        return sum(sum(map(gt, owned, self.progress.backings[name].settled)) for name, owned in self.progress.owned.items())
 
     @property
     def unfilled(self) -> int:
         """The number of served slots not known to be complete, summed over all storage nodes."""
-        return sum(len(node.lacking if node.known else self._served) for node in self._nodes.values())
-
-    def is_complete(self, node_id: int, slot: int) -> bool:
-        """Return whether a storage node is known to have a complete copy of a slot."""
-        node = self._nodes.get(node_id)
-        return node is not None and bool(node.filled[slot])
-
-    def is_settled(self, store: Store) -> bool:
-        """Return whether the storage nodes have all records of a store's served slots, apart from queued changes."""
-        backing, owned = self._backings.get(store.name), self._owned.get(store.name)
-        return backing is not None and owned is not None and not any(map(gt, owned, backing.settled))
+        return sum(len(node.lacking if node.known else self._served) for node in self.progress.nodes.values())
 
     # Ownership and membership changes
 
@@ -149,18 +156,18 @@ class Backfill:
         changed = False
         for store in self._stores():
             now = bytes(store.owned) if store.owned is not None else _ALL
-            before = self._owned.get(store.name, _NONE)
+            before = self.progress.owned.get(store.name, _NONE)
             if now == before:
                 continue
-            self._owned[store.name] = now
+            self.progress.owned[store.name] = now
             changed = True
             with_tombstones = frozenset(store.tombstone_slots())
-            settled = self._backings[store.name].settled
+            settled = self.progress.backings[store.name].settled
             # Only gained slots matter: nothing is evicted from lost ones.
             for slot in slots_in(int.from_bytes(now) & ~int.from_bytes(before)):
                 if store.count_in_slot(slot) or slot in with_tombstones:
                     settled[slot] = 0
-                    for node in self._nodes.values():
+                    for node in self.progress.nodes.values():
                         node.todo.add(slot)
                 else:
                     settled[slot] = 1
@@ -168,10 +175,10 @@ class Backfill:
         if changed:
             self._generation += 1
             served = 0
-            for owned in self._owned.values():
+            for owned in self.progress.owned.values():
                 served |= int.from_bytes(owned)
             self._served = frozenset(slots_in(served))
-            for node in self._nodes.values():
+            for node in self.progress.nodes.values():
                 node.todo &= self._served
                 node.lacking = set(slots_in(served & ~int.from_bytes(node.filled)))
         return empty
@@ -179,12 +186,12 @@ class Backfill:
     def maintain(self) -> None:
         """Track the set of storage nodes, and resume the backfill of each reachable one. Call this periodically."""
         members = self._members()
-        for node_id in [each for each, node in self._nodes.items() if members.get(each) != node.since]:
-            del self._nodes[node_id]
+        for node_id in [each for each, node in self.progress.nodes.items() if members.get(each) != node.since]:
+            del self.progress.nodes[node_id]
         for node_id, since in members.items():
-            node = self._nodes.get(node_id)
+            node = self.progress.nodes.get(node_id)
             if node is None:
-                node = self._nodes[node_id] = _StorageNode(since)
+                node = self.progress.nodes[node_id] = _StorageNode(since)
                 node.todo.update(slot for slot in self._served if not self._all_settled(slot))
             link = self._link_to(node_id)
             if link is not None and link.usable and not node.running:
@@ -212,7 +219,7 @@ class Backfill:
             node.link, node.known, node.queried_at = link, True, self._clock.seconds()
         while not self._stopped and link.usable:
             # A slot cannot be completed while another storage node is unreachable: it may have the only copy of a record.
-            can_complete = all(self._is_reachable(other) for other in self._nodes)
+            can_complete = all(self._is_reachable(other) for other in self.progress.nodes)
             due = node.todo | node.lacking if can_complete else node.todo
             slot_batch = batch(due, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_COMPARED_COUNT, self._count_in)
             if not slot_batch:
@@ -221,7 +228,7 @@ class Backfill:
             lacking = [slot for slot in slot_batch if slot in node.lacking] if can_complete else []
             for store in self._stores():
                 await self._compare_own(link, store, slot_batch)
-                for other_id in self._nodes.keys() - {node_id} if lacking else ():
+                for other_id in self.progress.nodes.keys() - {node_id} if lacking else ():
                     await self._compare_with(link, self._link_to(other_id), store, lacking)
             await self._queue.when_delivered(node_id)
             if lacking:
@@ -244,7 +251,7 @@ class Backfill:
 
     async def _compare_own(self, link: PeerLink, store: Store, slots: Iterable[int]) -> None:
         """Queue the local records that a storage node lacks, and fetch those of which it has a later version."""
-        owned = self._owned.get(store.name, _NONE)
+        owned = self.progress.owned.get(store.name, _NONE)
         keys = [
             key
             for slot in slots
@@ -307,16 +314,16 @@ class Backfill:
 
     def _settle(self, slots: Iterable[int]) -> None:
         """Allow eviction in the slots that all storage nodes now have."""
-        nodes = list(self._nodes.values())
+        nodes = list(self.progress.nodes.values())
         for slot in slots:
             if nodes and all(slot not in node.todo for node in nodes):
-                for name, owned in self._owned.items():
+                for name, owned in self.progress.owned.items():
                     if owned[slot]:
-                        self._backings[name].settled[slot] = 1
+                        self.progress.backings[name].settled[slot] = 1
         self._queue.room.poll()
 
     def _all_settled(self, slot: int) -> bool:
-        return all(self._backings[name].settled[slot] for name, owned in self._owned.items() if owned[slot])
+        return all(self.progress.backings[name].settled[slot] for name, owned in self.progress.owned.items() if owned[slot])
 
     def _stores(self) -> list[Store]:
         return [store for store in self._keyspace.stores.values() if store.backing is not None and store.log is None]
