@@ -38,19 +38,24 @@ def package_of(path: Path) -> str:
 
 
 @cache
-def imports_in(path: Path) -> list[tuple[ast.AST, bool]]:
-    """Return a file's import statements, each with whether it is under TYPE_CHECKING."""
+def imports_in(path: Path) -> list[tuple[ast.AST, bool, bool]]:
+    """Return a file's import statements, each with whether it is under TYPE_CHECKING and whether it is in a function."""
     nodes = list(ast.walk(ast.parse(path.read_text())))
     guards = [
         node for node in nodes if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
     ]
     guarded = {id(node) for guard in guards for statement in guard.body for node in ast.walk(statement)}
-    return [(node, id(node) in guarded) for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+    functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    return [
+        (node, id(node) in guarded, any(each.lineno <= node.lineno <= each.end_lineno for each in functions))
+        for node in nodes
+        if isinstance(node, ast.Import | ast.ImportFrom)
+    ]
 
 
 def imports(path: Path, *, types: bool) -> Iterator[str]:
     """Yield the modules that a file imports, including type-only imports if ``types`` is set."""
-    for node, is_for_types in imports_in(path):
+    for node, is_for_types, _ in imports_in(path):
         if is_for_types and not types:
             continue
         if isinstance(node, ast.Import):
@@ -76,6 +81,43 @@ def test_packages_import_only_lower_layers_even_for_types() -> None:
         if places[module.split(".")[1]] > places[package_of(path)]
     ]
     assert not faults
+
+
+def module_name(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+
+
+MODULE_NAMES = set(map(module_name, MODULES))
+
+
+def loaded_by(statement: ast.AST, importer: str) -> set[str]:
+    """Return the names of the modules that an import may run, including parent packages other than the importer's own."""
+    prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
+    names = {name if (name := prefix + alias.name) in MODULE_NAMES else prefix[:-1] for alias in statement.names}
+    parents = {name[: dot.start()] for name in names for dot in re.finditer(r"\.", name)}
+    return names | {each for each in parents if not f"{importer}.".startswith(f"{each}.")}
+
+
+def reachable(graph: dict[str, set[str]], start: set[str]) -> set[str]:
+    found, new = set(), start
+    while new:
+        found |= new
+        new = {target for name in new for target in graph.get(name, ())} - found
+    return found
+
+
+def test_no_import_inside_a_function_closes_a_cycle() -> None:
+    graph: dict[str, set[str]] = {}
+    deferred = []
+    for path in MODULES:
+        name = module_name(path)
+        for statement, is_for_types, is_in_function in imports_in(path):
+            if not is_for_types:
+                targets = loaded_by(statement, name)
+                graph.setdefault(name, set()).update(targets)
+                if is_in_function:
+                    deferred.append((name, statement, targets))
+    assert [f"{name}: {ast.unparse(statement)}" for name, statement, targets in deferred if name in reachable(graph, targets)] == []
 
 
 def is_pure(module: str) -> bool:

@@ -41,10 +41,7 @@ class Dispatcher:
     __slots__ = ("_context", "_factory", "_link", "_now_ms", "_served_unauthenticated", "responder")
 
     def __init__(self, link: PeerLink) -> None:
-        # `PeerContext` is annotated with `PeerLink`, whose module imports this one.
-        from hypercache.net.peers.context import PeerContext
-
-        self._context = PeerContext
+        self._context = link.factory.context_class
         self.responder = Responder(link)
         self._link = link
         self._factory = link.factory

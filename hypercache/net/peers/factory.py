@@ -75,6 +75,7 @@ class PeerFactory(Factory):
         layers: `IFrameLayerFactory` objects. A link uses a layer if both sides support it.
 
     Attributes:
+        context_class: the class of the context that handlers get with each message.
         terms: the handshake policy. If None, every peer is a base peer.
         accepting: whether incoming connections are accepted. A node accepts them once its handshake policy is set.
         tracer: handles traced requests; None disables tracing.
@@ -89,6 +90,7 @@ class PeerFactory(Factory):
     """
 
     noisy = False
+    context_class = PeerContext
 
     def __init__(
         self,
