@@ -19,6 +19,7 @@ from hypercache.resp import built_in_commands
 from hypercache.resp.metadata import traits
 from hypercache.resp.metadata.tips import tips_of
 from hypercache.roles.process.fd_limits import clients_that_fit
+from hypercache.roles.wiring.client_port import hold_script_changes, script_environment
 from hypercache.roles.wiring.consensus import RaftWiring, control_plane_on_disk
 from hypercache.wire.tracing import span_id, trace_id
 
@@ -27,7 +28,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
     from OpenSSL import SSL
+    from twisted.internet.interfaces import IReactorTime
 
+    from hypercache import resp
+    from hypercache.changes.dispatcher import Changes
     from hypercache.changes.version_vectors import Resolver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config.sections import TLSSettings
@@ -59,6 +63,13 @@ AT_PRIMARY: Final = frozenset(entry.name for entry in _COMMANDS if traits.JOINS_
 MAY_REPLICATE: Final = frozenset(entry.name for entry in _COMMANDS if traits.COUNTS_AS_WRITE in entry.traits)
 NEVER_QUEUED: Final = frozenset(entry.name for entry in _COMMANDS if traits.RUNS_IN_MULTI in entry.traits)
 TOO_NEW: Final = "ERR '{name}' runs when all nodes of the cluster have this version"
+
+
+def connect_scripts(server: resp.ServerContext, changes: Changes, reactor: IReactorTime) -> None:
+    """Let the scripts of an existing server context write to the log and be suspended."""
+    server.scheduler.clock, server.scripting.seconds = reactor, reactor.seconds
+    server.scripting.environment = script_environment(reactor, reactor)
+    hold_script_changes(server, changes)
 
 
 def format_traceparent(trace: Trace) -> str:

@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.changes.traced_keys import TracedKeys
     from hypercache.cluster.clients.auto_sharding import AutoSharding
+    from hypercache.cluster.clients.pubsub import ClusterPubSub
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
     from hypercache.net.metrics import LinkMeters, Meter
@@ -53,8 +54,10 @@ if TYPE_CHECKING:
     from hypercache.resp.lua.runner import Scripting, ScriptRun
     from hypercache.resp.parser import RequestParser
     from hypercache.resp.pubsub.channels import Channels
+    from hypercache.resp.pubsub.remote import NoRemoteChannels
     from hypercache.resp.pubsub.tracking import Trackers
     from hypercache.resp.session import Session
+    from hypercache.resp.state.stats import ServerStats
     from hypercache.resp.stats.histogram import Durations
     from hypercache.resp.stats.slowlog_monitor import CommandMonitor
     from hypercache.resp.stats.tracing import Sampler
@@ -110,6 +113,8 @@ if TYPE_CHECKING:
     parser: list[contracts.ParserLike] = [cast("RequestParser", ...)]
     engine: list[contracts.EngineLike[Command]] = [cast("Engine", ...)]
     wait_queues: list[contracts.WaitQueuesLike[Store]] = [cast("WaitQueues", ...)]
+    server_stats: list[contracts.ServerStatsLike[Command]] = [cast("ServerStats", ...)]
+    remote_channels: list[contracts.RemoteChannelsLike] = [cast("ClusterPubSub", ...), cast("NoRemoteChannels", ...)]
     channels: list[contracts.ChannelsLike[Session]] = [cast("Channels", ...)]
     trackers: list[contracts.TrackersLike] = [cast("Trackers", ...)]
     monitor: list[contracts.MonitorLike[Session]] = [cast("CommandMonitor", ...)]

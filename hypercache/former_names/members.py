@@ -292,7 +292,11 @@ RENAMED: Final = {
     "roles.process.signals": {"hold_signals": "block_signals", "take_signals": "install_signal_handlers"},
     "roles.settings.reload": {"take_settings": "apply_settings"},
     "roles.settings.validation": {"faults_of": "validation_errors"},
-    "roles.wiring.client_port": {"let_replies_out": "close_clients_gracefully", "make_door": "make_client_factory"},
+    "roles.wiring.client_port": {
+        "connect_scripts": "former_helpers:connect_scripts",
+        "let_replies_out": "close_clients_gracefully",
+        "make_door": "make_client_factory",
+    },
     "roles.wiring.cluster_port": {"Peering": "ClusterPort"},
     "roles.wiring.consensus": {"Agreement": "former_helpers:ConsensusWiring", "ConsensusWiring": "former_helpers:ConsensusWiring"},
     "roles.wiring.proxy": {"Proxying": "ProxyWiring"},

@@ -163,7 +163,9 @@ def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], 
             if isinstance(failure, CommandError):
                 raise
             session.later = None
-            session.server.report_failure(command.name, failure if isinstance(failure, Exception) else RuntimeError(repr(failure)))
+            session.server.process.report_failure(
+                command.name, failure if isinstance(failure, Exception) else RuntimeError(repr(failure))
+            )
             raise CommandError(f"{INTERNAL_ERROR_LINE} (plug-in command '{command.name}')") from None
         finally:
             if session.store is view:

@@ -35,7 +35,7 @@ _OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
 
 
 class _Server:
-    """The server context of logged commands, identical on every node."""
+    """The server context of logged commands, identical on every node. It doubles as the groups that they use."""
 
     fill_leases = None
     packing = Packing()
@@ -46,6 +46,7 @@ class _Server:
     unsupported: Final[Mapping[str, str]] = {}  # the proposer of an entry has checked its features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
+        self.config = self.local = self.process = self.stats = self
         self.table = table
         self.value_max_bytes = value_max_bytes
         self.report_failure = report_failure

@@ -33,7 +33,7 @@ class TrackingSink(Sink):
         self._prefixes: dict[PeerLink, dict[bytes, list[bytes]]] = {}
         self._registered = False
         trackers.catch_up = changes.drain
-        trackers.watchers.append(self._update_registration)
+        trackers.watchers.subscribe(self._update_registration)
 
     def _update_registration(self) -> None:
         """Register or unregister the sink, depending on whether any client tracks keys."""

@@ -224,6 +224,13 @@ class ReplyFence(Protocol):
         """Call ``done`` later, with whether those replies may be sent. If not, the outcome of the commands is unknown."""
 
 
+class ClusterReports(Protocol):
+    """Gathers the reports of all members."""
+
+    def collect_report(self, done: Callable[[dict[str, Any] | None], None]) -> None:
+        """Call ``done`` with the data of ``/cluster``, or with None if there is none."""
+
+
 class Overrides(Protocol):
     """The cluster-wide values from CONFIG SET. Implemented by `hypercache.cluster.clients.overrides.ClusterOverrides`."""
 

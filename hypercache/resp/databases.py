@@ -55,7 +55,6 @@ class DatabaseMap:
             return
         numbers = [(client, _number_of(client.session)) for client in server.clients]
         keyspace.map_databases(mapped, _MissingStoreLog)
-        server.stores_by_number = mapped
         server.channels.forget()
         for client, number in numbers:
             session, store = client.session, keyspace.by_index(number)

@@ -102,4 +102,4 @@ def transaction_replies(
 
 
 def _limit(session: Session) -> int:
-    return max(session.server.output_max(), REPLY_UNCHECKED_BYTES)
+    return max(session.server.config.output_max(), REPLY_UNCHECKED_BYTES)

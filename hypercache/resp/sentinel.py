@@ -98,14 +98,20 @@ class Monitored(Protocol):
 class Sentinel:
     """The state behind the SENTINEL commands."""
 
-    def __init__(self, channels: Channels, keyspace: KeyspaceLike) -> None:
+    def __init__(
+        self,
+        channels: Channels,
+        keyspace: KeyspaceLike,
+        advertised: Callable[[], tuple[str, int] | None] | None = None,
+        no_quorum_reason: Callable[[], str] = str,
+    ) -> None:
         self.cluster: Monitored | None = None  # None on a proxy, which is its own master
         self.names: Sequence[str] = ()  # the default store's other names in SENTINEL MASTERS
         self.requires_auth = True  # whether clients must authenticate to find the primary
         self.shows_actual_role = False  # whether all clients are shown the actual role, with or without a referral
         # Returns the host and port that a proxy advertises; None to use those that the client connected to.
-        self.advertised: Callable[[], tuple[str, int] | None] = lambda: None
-        self.no_quorum_reason: Callable[[], str] = str  # returns why CKQUORUM fails even with a majority; empty if it does not
+        self.advertised = advertised or (lambda: None)
+        self.no_quorum_reason = no_quorum_reason  # returns why CKQUORUM fails even with a majority; empty if it does not
         self._channels = channels
         self._keyspace = keyspace
         self._aliases: dict[str, None] = {}  # the other names that clients have used for the default store, oldest first

@@ -100,11 +100,11 @@ class Snapshots:
 
 def snapshots_of(session: Session) -> Snapshots:
     """Return the node's snapshots. Raises CommandError if they are not wired."""
-    if session.server.snapshots is None:
+    if session.server.local.snapshots is None:
         raise CommandError("ERR this server takes no snapshots")
-    return session.server.snapshots
+    return session.server.local.snapshots
 
 
 def own_id(session: Session) -> int:
     """Return this node's id; 0 on a proxy or without a cluster."""
-    return 0 if session.server.topology is None else session.server.topology.own_id
+    return 0 if session.server.cluster.topology is None else session.server.cluster.topology.own_id

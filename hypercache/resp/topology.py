@@ -76,7 +76,7 @@ class StandaloneTopology:
 
     def __init__(self, server: ServerContext) -> None:
         self._server = server
-        self.own_id = int(server.run_id[:_HALF_DIGITS], 16) or 1
+        self.own_id = int(server.process.run_id[:_HALF_DIGITS], 16) or 1
         self.primaries: Sequence[int] = (self.own_id,) * SLOTS
 
     @property
@@ -90,7 +90,7 @@ class StandaloneTopology:
 
     def nodes(self) -> list[TopologyNode]:
         """Return this node."""
-        port = self._server.parameters.all().get("port")
+        port = self._server.config.parameters.all().get("port")
         return [TopologyNode(self.own_id, port=int(port.read()) if port is not None else 0, is_self=True)]
 
     def links(self) -> list[TopologyLink]:

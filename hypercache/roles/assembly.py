@@ -21,7 +21,13 @@ from hypercache.roles.drain import Drain
 from hypercache.roles.environment import NodeEnvironment, StorePersistence
 from hypercache.roles.maintenance import Maintenance
 from hypercache.roles.ordered_services import OrderedServices, Step
-from hypercache.roles.wiring.client_port import connect_scripts, make_client_factory, make_server, share_parameters
+from hypercache.roles.wiring.client_port import (
+    hold_script_changes,
+    make_client_factory,
+    make_server,
+    script_environment,
+    share_parameters,
+)
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.consensus import RaftWiring
@@ -229,11 +235,15 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
         **routing.sections,
     }
     services = routing.services | Services(
-        members=consensus.members, libraries=consensus.libraries, saving=data.persistence, wall=lambda: int(env.wall() * 1_000_000)
+        members=consensus.members,
+        libraries=consensus.libraries,
+        saving=data.persistence,
+        scripts=script_environment(env.reactor, env.script_clock),
+        wall=lambda: int(env.wall() * 1_000_000),
     )
     server = make_server(env, clients, keyspace, process, sections, **services)
     share_parameters(env, server, cluster.port)
-    connect_scripts(server, replication.changes, env.reactor, env.script_clock)
+    hold_script_changes(server, replication.changes)
     consensus.serve(server)
     routing.serve(server)
     tier, loading = _build_tier(env, data.sharding, server), _build_loading(env, data.sharding, server)
@@ -253,7 +263,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         link_to=sharding.links.link_to,
         reactor=env.reactor,
     )
-    server.sections["storage"] = tier.stats
+    server.stats.sections["storage"] = tier.stats
     sharding.attach_tier(tier)
     return tier
 
@@ -272,5 +282,5 @@ def _build_loading(env: NodeEnvironment, sharding: ShardingWiring, server: Serve
         rng=env.rng,
         changed=sharding.replication.changes.schedule_dispatch,
     )
-    server.sections["loading"] = loading.stats
+    server.stats.sections["loading"] = loading.stats
     return loading

@@ -67,7 +67,7 @@ class Maintenance(Service):
         consensus, server = self._control.consensus, self._clients.server
         if consensus is None or not consensus.raft.leader:
             return None
-        if server.pause_until_ms or server.scheduler.suspended or self._next_step is not None:
+        if server.admission.pause_until_ms or server.scheduler.suspended or self._next_step is not None:
             return None
         due_ms = (self._env.wall() + 2 * REST_TICK_SECONDS) * 1000
         changes = 0
@@ -76,7 +76,7 @@ class Maintenance(Service):
                 return None
             changes += store.table.changes
         raft = consensus.raft
-        requests = self._clients.bytes_in, server.commands_processed
+        requests = self._clients.bytes_in, server.stats.commands_processed
         return requests, changes, raft.term, raft.log.last_index, raft.commit, *self._peers.links
 
     def _maintain_some(self) -> None:
@@ -89,9 +89,9 @@ class Maintenance(Service):
         self._keyspace.advance(int(self._env.wall() * 1000))
         self._keyspace.maintain(lambda: self._env.timer() > end)
         server = self._clients.server
-        if server.pause_until_ms and self._keyspace.now_ms >= server.pause_until_ms:
+        if server.admission.pause_until_ms and self._keyspace.now_ms >= server.admission.pause_until_ms:
             # No command has arrived to clear the expired pause.
-            server.pause_until_ms = 0
+            server.admission.pause_until_ms = 0
         # A single large value can exceed the step's time budget.
         server.monitor.latencies.sample("expire-cycle", self._keyspace.now_ms, self._env.timer() - begin)
         # Replicate expirations and evictions incrementally too.

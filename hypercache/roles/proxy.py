@@ -73,10 +73,11 @@ class ProxyService(Role):
             # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
         }
-        server = make_server(context, self.clients, self.keyspace, self.process, sections, **self.data_path.services)
-        share_parameters(context, server, self.cluster_port)
+        services = self.data_path.services.copy()
         if settings.resp.advertise:
-            server.sentinel.advertised = lambda: parse_address(self.ports.client_address())
+            services["advertised"] = lambda: parse_address(self.ports.client_address())
+        server = make_server(context, self.clients, self.keyspace, self.process, sections, **services)
+        share_parameters(context, server, self.cluster_port)
         self.data_path.serve(server)
 
         # The admin port.

@@ -139,7 +139,7 @@ class _Replies:
         """Store one reply, and deliver them all when the last one arrives."""
         joined = reply if isinstance(reply, bytes) else b"".join(reply)
         if joined.startswith(b"-"):
-            self._forwarded_batch.session.server.count_error(self.entries[index], joined)
+            self._forwarded_batch.session.server.stats.count_error(self.entries[index], joined)
         self._replies[index] = joined
         self._missing -= 1
         if not self._missing:

@@ -102,8 +102,7 @@ class CommandHandler(CommandFastPath):
         session.trace = context.trace
         session.readonly = bool(message.flags & _READ_REPLICA)
         session.import_source = bool(message.flags & _IMPORT_SOURCE)
-        near = self._server.near
-        if near is not None and message.flags & (_TRACKED | _TELLS_OWN):
+        if message.flags & (_TRACKED | _TELLS_OWN) and (near := self._server.cluster.near) is not None:
             session.tracking = near.reader(context.link, skips_own_writes=bool(message.flags & _TELLS_OWN))
         reply = runner.serve(message.commands)
         self.changed()
@@ -281,9 +280,12 @@ class _CommandRunner:
 
     def _respond(self, reply: CommandReply) -> CommandReply | Deferred[Any]:
         """Release the runner, and return the response or a Deferred for it if the commands must be confirmed."""
-        fence, since_ms = self.session.server.reply_fence, self._since_ms
+        since_ms = self._since_ms
         self.handler.release_runner(self)
-        if fence is None or self.handler.now_ms() - since_ms <= REPLY_DELAY_MS or not fence.is_in_doubt(self.session, since_ms):
+        if self.handler.now_ms() - since_ms <= REPLY_DELAY_MS:
+            return reply
+        fence = self.session.server.cluster.reply_fence
+        if fence is None or not fence.is_in_doubt(self.session, since_ms):
             return reply
         response: Deferred[Any] = Deferred()
         # After this error, the sender repeats reads and reports the outcome of writes as unknown.
@@ -298,7 +300,7 @@ def _after_messages(
     if channels.sent_count == sent_count:
         return reply
     response: Deferred[CommandReply] = Deferred()
-    channels.after_delivery(link, lambda: response.callback(reply))
+    channels.remote.after_delivery(link, lambda: response.callback(reply))
     return response
 
 

@@ -110,7 +110,7 @@ class CommandTask(msgspec.Struct, eq=False):
         try:
             reply = join(*replies)
         except Exception as failure:  # noqa: BLE001 - one command's bug must not leave its client without a reply
-            server.report_failure(self.entry.name, failure)
+            server.process.report_failure(self.entry.name, failure)
             reply = INTERNAL_ERROR
         self.reply(reply)
 
@@ -171,7 +171,9 @@ class Forwarding:
             flags: `hypercache.wire.codes.CommandFlag` bits.
         """
         if any(task.entry.may_publish for task in tasks) and session.server.channels.is_unconfirmed:
-            session.server.channels.after_delivery(self._link_to(node), partial(self._send, node, session, list(tasks), flags))
+            session.server.channels.remote.after_delivery(
+                self._link_to(node), partial(self._send, node, session, list(tasks), flags)
+            )
         else:
             self._send(node, session, list(tasks), flags)
 

@@ -88,7 +88,7 @@ class ScatterGather:
             task.refuse(refusal.line)
             return
         except Exception as failure:  # noqa: BLE001 - a bug in one command must not take down the connection or the node
-            session.server.report_failure(entry.name, failure)
+            session.server.process.report_failure(entry.name, failure)
             task.reply(INTERNAL_ERROR)
             return
         self.run_round(session, task, shares, task.sink.deadline - self._clock.seconds())
@@ -103,7 +103,7 @@ class ScatterGather:
             try:
                 joined = shares.join(replies)
             except Exception as failure:  # noqa: BLE001 - see above
-                session.server.report_failure(task.entry.name, failure)
+                session.server.process.report_failure(task.entry.name, failure)
                 joined = INTERNAL_ERROR
             if not isinstance(joined, Shares):
                 task.reply(joined)
@@ -159,7 +159,7 @@ class ScatterGather:
             self._gather_from_live(session, task, list(replies), shard_queries.share_flush, request, flushed)
 
         def flushed(_: Mapping[int, bytes]) -> None:
-            barrier = session.server.barrier
+            barrier = session.server.cluster.barrier
             if barrier is None or not barrier.has_peers:
                 task.reply(OK)
             else:

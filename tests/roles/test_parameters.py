@@ -24,7 +24,13 @@ def parameters() -> Parameters:
     monitor = CommandMonitor(SimpleNamespace())
     users = SimpleNamespace(denials=None)
     server: Any = SimpleNamespace(
-        password=b"", packing=Packing(), monitor=monitor, events=None, scripting=None, trackers=None, users=users
+        password=b"",
+        packing=Packing(),
+        monitor=monitor,
+        config=SimpleNamespace(events=None),
+        scripting=None,
+        trackers=None,
+        users=users,
     )
     keyspace = Keyspace(origin=1, rng=random.Random(1))
     return node_parameters(settings, keyspace, server, client_limits(settings.resp), built_in_policies(), lambda _: 0)

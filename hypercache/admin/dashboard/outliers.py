@@ -57,7 +57,7 @@ class HotKeys:
             raise CommandError("ERR another sample is being taken")
         self._running, self._sampled = True, 0
         accesses = self._accesses = Counter()
-        began, processed = self._clock.seconds(), self._server.commands_processed
+        began, processed = self._clock.seconds(), self._server.stats.commands_processed
         try:
             for _ in range(HOT_KEYS_BURSTS_COUNT):
                 self._burst_end = self._sampled + HOT_KEYS_BURST_COUNT
@@ -67,7 +67,9 @@ class HotKeys:
             self._server.monitor.sample_with(None)
             self._running, self._accesses = False, Counter()
         # Each sampled command stands for this many per second.
-        weight = max(1.0, (self._server.commands_processed - processed) / max(1, self._sampled)) / (self._clock.seconds() - began)
+        weight = max(1.0, (self._server.stats.commands_processed - processed) / max(1, self._sampled)) / (
+            self._clock.seconds() - began
+        )
         visible = (
             each for each in accesses.most_common() if not self._commands.denial(user, b"TYPE", each[0][1], store=each[0][0])
         )

@@ -28,7 +28,6 @@ class PublishOrder:
         self._channels = channels
         self._unrequested: dict[PeerLink, None] = {}  # the links with messages that no request follows yet
         self._requests: dict[PeerLink, list[Callable[[], None]]] = {}  # the callbacks of each link's last pending request
-        channels.after_delivery = self._after_delivery
 
     def sent(self, link: PeerLink) -> None:
         """Note that a message was sent."""
@@ -40,7 +39,8 @@ class PublishOrder:
         """Forget a link. Its pending requests fail when it closes."""
         self._unrequested.pop(link, None)
 
-    def _after_delivery(self, next_link: object, done: Callable[[], None]) -> None:
+    def after_delivery(self, next_link: object, done: Callable[[], None]) -> None:
+        """Call ``done`` when the messages on all links but ``next_link`` are confirmed."""
         links, self._unrequested = self._unrequested, {}
         for link in links:
             if link.capabilities & Capability.BARRIERS:

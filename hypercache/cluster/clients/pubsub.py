@@ -57,12 +57,8 @@ class ClusterPubSub:
         # Called with a link, a key prefix and the number of that node's clients that track the prefix.
         self._on_prefix_interest = on_prefix_interest
         self._on_tracked_keys = on_tracked_keys  # called with the changed keys that match a tracked prefix
-        channels.changed = self._count_changed
-        channels.elsewhere = self._publish
-        channels.has_remote_subscribers = lambda kind, channel: any(self._count(link, kind, channel) for link in self._interests)
-        channels.remote_count = lambda name: sum([names.get(name, 0) for names in self._interests.values()])
-        channels.remote_names = self._names
-        channels.notify_node = _notify_node
+        self.after_delivery = self._order.after_delivery
+        channels.remote = self
 
     def handlers(self) -> list[object]:
         """Return the handlers for Publish and Interests messages."""
@@ -94,7 +90,7 @@ class ClusterPubSub:
         elif message.kind == AWAITED:
             kind, _, rest = message.message.decode(errors="replace").partition(" ")
             found, _, store = rest.partition(" ")
-            self._channels.came(store, message.channel, kind, found)
+            self._channels.key_ready(store, message.channel, kind, found)
         elif message.kind != CHANNEL or message.channel not in EVENT_CHANNELS:
             # Each node publishes its own Sentinel events, but earlier releases pass on those that a client has forged.
             self._channels.publish_local(message.kind, message.channel, message.message)
@@ -118,9 +114,10 @@ class ClusterPubSub:
             elif each.kind == PATTERN:
                 patterns.pop(each.name, None)
 
-    # Local subscriptions and messages
+    # `hypercache.resp.pubsub.remote.RemoteChannels`
 
-    def _count_changed(self, name: Name, count: int) -> None:
+    def count_changed(self, name: Name, count: int) -> None:
+        """Send a local subscriber count at the end of this reactor iteration."""
         if not self._changed:
             self._clock.callLater(0, self.flush)
         self._changed[name] = count
@@ -130,15 +127,30 @@ class ClusterPubSub:
         changed, self._changed = self._changed, {}
         send_interests(list(self._interests), changed.items())
 
-    def _names(self) -> Iterator[Name]:
+    def has_subscribers(self, kind: int, channel: bytes) -> bool:
+        """Return True if a message would reach another node."""
+        return any(self._count(link, kind, channel) for link in self._interests)
+
+    def count(self, name: Name) -> int:
+        """Return the number of a name's subscribers on other nodes."""
+        return sum([names.get(name, 0) for names in self._interests.values()])
+
+    def notify_node(self, link: PeerLink, store: str, key: bytes, kind: str, found: str) -> None:
+        """Tell a node that a key that its clients are blocked on is ready."""
+        if link.usable:
+            link.send(Publish(AWAITED, key, f"{kind} {found} {store}".encode()))
+
+    def names(self) -> Iterator[Name]:
+        """Yield the subscribed names of each other node."""
         for names in self._interests.values():
             yield from names
 
-    def _publish(self, kind: int, channel: bytes, message: bytes) -> int:
-        receivers = 0
+    def publish(self, kind: int, channel: bytes, message: bytes) -> int:
+        """Send a message to the nodes that have subscribers, and return the number of subscribers."""
+        receivers, links = 0, list(self._interests)
         # Ordering takes a round trip, which keyspace notifications would add to every write.
-        is_ordered = len(self._interests) > 1 and not channel.startswith(KEY_EVENT_PREFIXES)
-        for link in list(self._interests):
+        is_ordered = len(links) > 1 and not channel.startswith(KEY_EVENT_PREFIXES)
+        for link in links:
             count = self._count(link, kind, channel)
             if count and link.usable:
                 link.send(Publish(kind, channel, message))
@@ -184,8 +196,3 @@ def send_interests(links: Sequence[PeerLink], counts: Iterable[tuple[Name, int]]
         size += _INTEREST_HEAD_BYTES + len(name)
     if batch:
         send()
-
-
-def _notify_node(link: PeerLink, store: str, key: bytes, kind: str, found: str) -> None:
-    if link.usable:
-        link.send(Publish(AWAITED, key, f"{kind} {found} {store}".encode()))

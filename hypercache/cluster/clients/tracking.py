@@ -30,7 +30,7 @@ class RemoteTracking:
         self._trackers = trackers
         # The prefixes sent over each link.
         self._sent: dict[PeerLink, frozenset[bytes]] = {}
-        trackers.watchers.append(self._prefixes_changed)
+        trackers.watchers.subscribe(self._prefixes_changed)
 
     # Links and the ring
 

@@ -67,9 +67,10 @@ cdef int reply_time(int64_t microseconds, OutputBuffer* out) except -1:
 cdef bint select_store(Engine engine, Argument* number, OutputBuffer* out) except -1:
     """Run SELECT for a numbered store that has no name of its own."""
     cdef int64_t index = 0
-    if engine.core.server.stores_by_number or not to_int64(number.ptr, number.size, &index) or index < 0:
+    keyspace = engine.session.keyspace
+    if keyspace.mapped or not to_int64(number.ptr, number.size, &index) or index < 0:
         return False
-    store = engine.session.keyspace.by_index(index)
+    store = keyspace.by_index(index)
     if store is None:
         return False
     if store is not engine.store:

@@ -793,7 +793,7 @@ cdef class Engine:
         self.note_if_large(request, len(reply) if type(reply) is bytes else sum(map(len, reply)))
         if type(reply) is bytes:
             if PyBytes_AS_STRING(reply)[0] == c"-":
-                core.server.count_error(core.entries[op])
+                core.server.stats.count_error(core.entries[op])
             self.add_reply_data(reply, out)
         else:
             for text in reply:

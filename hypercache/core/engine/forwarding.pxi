@@ -748,7 +748,7 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
         for text in ((reply,) if type(reply) is bytes else reply):
             engine.add_reply_data(text, out)
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
-            core.server.count_error(core.entries[request.op], reply)
+            core.server.stats.count_error(core.entries[request.op], reply)
     return 0
 
 

@@ -128,7 +128,7 @@ cdef class FanOut:
             return route
         route = Route()
         route.subscriber_sets, route.heads = [], []
-        route.elsewhere = self.channels.has_remote_subscribers(kind, channel)
+        route.elsewhere = self.channels.remote.has_subscribers(kind, channel)
         for each, listeners, head in self.channels.subscribers_of(kind, channel):
             subscribers = self.subscriber_sets.get(each)
             if subscribers is None:
@@ -356,7 +356,7 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
     route = fan_out.route_to(kind, channel)
     receivers = fan_out.buffer_message(route, a[2].ptr, a[2].size)
     if route.elsewhere:
-        receivers += fan_out.channels.elsewhere(kind, channel, engine.reader.bytes_of(&a[2]))
+        receivers += fan_out.channels.remote.publish(kind, channel, engine.reader.bytes_of(&a[2]))
     add_number(out, c":", receivers)
     return True
 

@@ -220,7 +220,7 @@ cdef int submit_all(list batches) except -1:
 
 cdef int add_reply(Engine engine, entry, bytes reply, OutputBuffer* out) except -1:
     if PyBytes_AS_STRING(reply)[0] == c"-":
-        engine.core.server.count_error(entry, reply)
+        engine.core.server.stats.count_error(entry, reply)
     return add(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
 
 

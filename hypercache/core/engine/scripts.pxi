@@ -361,7 +361,7 @@ cdef class LuaRuntime:
         for text in (reply,) if type(reply) is bytes else reply:
             add(&self.state.command_reply, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         if self.state.command_reply.ptr[0] == c"-":
-            core.server.count_error_in_script(core.entries[op], reply if type(reply) is bytes else None)
+            core.server.stats.count_error_in_script(core.entries[op], reply if type(reply) is bytes else None)
         return True
 
 
@@ -482,7 +482,7 @@ cdef class ScriptBatch:
                 core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
             self.caller.note_if_large(&self.requests[self.done], runtime.state.reply.size)
             if runtime.state.reply.ptr[0] == c"-":
-                core.server.count_error(
+                core.server.stats.count_error(
                     core.entries[op], PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size)
                 )
             add(&self.replies, runtime.state.reply.ptr, runtime.state.reply.size)

@@ -314,5 +314,5 @@ cdef int call_python(Engine engine, Request* request, OutputBuffer* out) except 
     for text in (reply,) if type(reply) is bytes else reply:
         engine.add_reply_data(text, out)
     if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
-        core.server.count_error(core.entries[op])
+        core.server.stats.count_error(core.entries[op])
     return 0

@@ -209,7 +209,7 @@ class ClientProtocol(Protocol):
 
     def replies_delayed(self, since_ms: int) -> bool:
         """Hold the output if a failover may have discarded the commands that began at a time. Return whether it is held."""
-        fence = self.factory.server.reply_fence
+        fence = self.factory.server.cluster.reply_fence
         if fence is None or not self._served or not fence.is_in_doubt(self.session, since_ms):
             return False
         fence.confirm(since_ms, partial(self._confirmed, self._hold_output()))
@@ -290,7 +290,7 @@ class ClientProtocol(Protocol):
         """Handle a stalled engine: decide whether to keep reading, and arrange for its commands to resume."""
         engine, factory = self._engine, self.factory
         waiting = engine.waiting
-        self._reads_ahead = engine.blocked if waiting else factory.server.pause_until_ms > factory.wall() * 1000
+        self._reads_ahead = engine.blocked if waiting else factory.server.admission.pause_until_ms > factory.wall() * 1000
         if self._reads_ahead:
             self._start_reading()
         elif not waiting or engine.behind or self._backlog:
@@ -502,7 +502,7 @@ class ClientFactory(Factory):
     @property
     def paused(self) -> int:
         """The number of clients that wait for CLIENT PAUSE to end."""
-        return len(self._throttled) if self.server.pause_until_ms else 0
+        return len(self._throttled) if self.server.admission.pause_until_ms else 0
 
     def buffers(self) -> list[tuple[int, int]]:
         """Return each client's input and output buffer sizes, in bytes."""
@@ -511,7 +511,7 @@ class ClientFactory(Factory):
     def sample_rates(self) -> None:
         """Sample the command and byte counters for the instantaneous rates."""
         server = self.server
-        server.rates.sample(int(self.wall() * 1000), server.commands_processed, self.bytes_in, self.bytes_out)
+        server.stats.rates.sample(int(self.wall() * 1000), server.stats.commands_processed, self.bytes_in, self.bytes_out)
 
     def __iter__(self) -> Iterator[ClientProtocol]:
         clients = list(self.clients.values())
@@ -594,7 +594,11 @@ class ClientFactory(Factory):
 
     def _pause_state(self) -> tuple[int, bool, bool]:
         server = self.server
-        return server.pause_until_ms, server.pause_writes_only, server.scheduler.suspended and not server.scripting.is_busy
+        return (
+            server.admission.pause_until_ms,
+            server.admission.pause_writes_only,
+            server.scheduler.suspended and not server.scripting.is_busy,
+        )
 
     def _resume_throttled(self) -> None:
         """Resume the clients whose pause has ended or changed. Skipping the rest keeps 10,000 paused clients cheap."""

@@ -278,7 +278,7 @@ class WaitQueues:
             def end(reply: bytes) -> None:
                 del self._watched[name]
                 if reply != ZERO:
-                    self._server.channels.notify_node(requester, store.name, key, kind, kind_of(store, key))
+                    self._server.channels.remote.notify_node(requester, store.name, key, kind, kind_of(store, key))
                 elif kind_of(store, key) != NOTHING:
                     self.changed(store, key)
 
@@ -515,7 +515,7 @@ class WaitQueues:
         elif not waiter.trying:
             waiter.trying = True
             waiter.timer.reset(BLOCKED_PRIORITY_SECONDS)
-            self._server.channels.notify_node(waiter.origin_link, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
+            self._server.channels.remote.notify_node(waiter.origin_link, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
 
     def _waiters_of(self, store_key: Place) -> Iterator[Waiter]:
         """Yield a key's waiters in FIFO order. The queue is copied only if more than the first is needed."""

@@ -37,11 +37,11 @@ def explain(session: Session, entry: Command, failure: Exception) -> bytes:
     """Return the error reply for an exception raised by a command."""
     server = session.server
     if isinstance(failure, CommandError):
-        server.last_error = error(failure.line)
+        server.stats.last_error = error(failure.line)
     else:
-        server.report_failure(entry.name, failure)
-        server.last_error = INTERNAL_ERROR
-    return server.last_error
+        server.process.report_failure(entry.name, failure)
+        server.stats.last_error = INTERNAL_ERROR
+    return server.stats.last_error
 
 
 def call(session: Session, entry: Command, request: list[bytes], *, followed: bool = False) -> bytes | None:
@@ -94,13 +94,13 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
     """Run a command and update its statistics."""
     session.last_command = entry.name
     entry.calls += 1
-    refusal = session.server.write_refusal if "write" in entry.flags else ""
-    reply = error(refusal) if refusal else call(session, entry, request)
+    is_refused = "write" in entry.flags and session.server.admission.refuses_writes
+    reply = error(session.server.admission.write_refusal) if is_refused else call(session, entry, request)
     if not entry.calls:
         # The command was CONFIG RESETSTAT.
         entry.calls = 1
     if reply is not None:
         entry.durations.record(session.server.monitor.took_ns + session.waited_ns)
     if reply and reply[0] == _ERROR:
-        session.server.count_error(entry, reply)
+        session.server.stats.count_error(entry, reply)
     return reply

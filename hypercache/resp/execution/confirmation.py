@@ -32,7 +32,7 @@ def confirmed(session: Session, reply: bytes) -> bytes | None:
     confirmation of their subscription. Further subscriptions take effect at once, because many clients do not wait for their
     confirmations. All other commands wait (`Session.holds`).
     """
-    barrier = session.server.barrier
+    barrier = session.server.cluster.barrier
     if barrier is None or not barrier.has_peers:
         return reply
     if session.hold_output is not None:

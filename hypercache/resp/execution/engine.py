@@ -235,12 +235,12 @@ class Engine(Executor):
         try:
             self._on_ready()
         except Exception as failure:  # noqa: BLE001 - one connection's error must not affect others whose replies arrived too
-            self._session.server.report_failure(self._session.last_command, failure)
+            self._session.server.process.report_failure(self._session.last_command, failure)
 
     def refuse(self, protocol_error: str) -> bytes:
         """Return the reply for a protocol error. The connection must close after it."""
         session = self._session
-        session.server.protocol_errors += 1
+        session.server.stats.protocol_errors += 1
         session.closing = True
         return error(f"ERR {protocol_error}") if session.reply_mode == REPLY_ON else b""
 
@@ -290,7 +290,7 @@ class Engine(Executor):
         if large > OUTPUT_PIECE_BYTES:
             self._has_large_reply = True
         session.commands += count
-        session.server.processed += count
+        session.server.stats.processed += count
         return remaining
 
     def _add(self, reply: bytes | Pieces, replies: list[bytes]) -> None:
@@ -357,7 +357,7 @@ class Engine(Executor):
                 entry.calls += 1
             requests, done = self.stalled_requests[: len(entries)], partial(self._on_replies, run)
             if is_drafted:
-                session.server.plugin_writes.submit(session, entries, requests, done)
+                session.server.local.plugin_writes.submit(session, entries, requests, done)
             else:
                 log.write(logged_protocol(session), requests, done)
         else:
@@ -518,18 +518,18 @@ class Engine(Executor):
                 outcome = ()
         for entry, request, reply in zip(run.entries, self.stalled_requests, outcome, strict=False):
             if reply[:1] == b"-":
-                server.count_error(entry, reply)
+                server.stats.count_error(entry, reply)
                 if closes_connection(session, reply):
                     self.stalled_requests, self._unread = [], []
                     return True
-            if run.trace is not None and server.tracer is not None:
-                server.tracer.execute(run.trace, entry, session, request, partial(_same, reply), run.since_ms)
+            if run.trace is not None and server.process.tracer is not None:
+                server.process.tracer.execute(run.trace, entry, session, request, partial(_same, reply), run.since_ms)
             self._add(reply, replies)
         if replies and len(replies[-1]) > OUTPUT_PIECE_BYTES:
             self._has_large_reply = True
         del self.stalled_requests[:count]
         session.commands += count
-        server.processed += count
+        server.stats.processed += count
         session.last_command = run.entries[-1].name
         return True
 

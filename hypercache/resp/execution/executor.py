@@ -54,7 +54,7 @@ class Executor:
         self._table = table
         # Whether the execute function must be selected again, because a command may have changed the session.
         self._rebind = False
-        tracer = session.server.tracer
+        tracer = session.server.process.tracer
         # Forwarded commands were already sampled by the originating node.
         self._sampler = tracer.sampler if tracer is not None and not session.forwarded else None
         self._trace = table.find(b"hypercache.trace")
@@ -81,7 +81,7 @@ class Executor:
                 self._rebind = True
                 line = f"EXECABORT Transaction discarded because of: {line.removeprefix('ERR ')}"
         reply = error(line)
-        self._session.server.note_error(reply)
+        self._session.server.stats.note_error(reply)
         return reply
 
     def _admit(self, request: list[bytes]) -> Command | bytes:
@@ -114,7 +114,7 @@ class Executor:
         if session.server.halts and ALLOW_BUSY not in entry.traits and "allow_busy" not in entry.flags:
             if session.server.scripting.is_busy:
                 return self._refuse(entry, session.server.scripting.busy_error)
-            if not session.forwarded and (busy := session.server.busy_primaries.errors.get(session.store.name)):
+            if not session.forwarded and (busy := session.server.admission.busy_primaries.errors.get(session.store.name)):
                 return self._refuse(entry, busy)
         if entry.denies_oom and not session.server.scheduler.suspended and not session.keyspace.make_room(session.store):
             return self._refuse(entry, OUT_OF_MEMORY)
@@ -161,8 +161,8 @@ class Executor:
     ) -> Callable[[Session, Command, list[bytes], Callable[[bytes], None]], None] | None:
         """Return the runner for a command that may block or take long, or None for an ordinary command."""
         server = self._session.server
-        if entry.steps is not None and server.steps is not None:
-            return server.steps.run
+        if entry.steps is not None and server.local.steps is not None:
+            return server.local.steps.run
         if server.waiting is not None and server.waiting.competes(self._session, entry, request):
             return server.waiting.run_after_waiters
         if entry.blocks is None or server.waiting is None or self._session.forwarded:
@@ -206,7 +206,7 @@ class Executor:
     def _execute_watched(self, request: list[bytes]) -> bytes | None:
         """Run one command, and record it if it is traced."""
         session = self._session
-        tracer = session.server.tracer
+        tracer = session.server.process.tracer
         assert tracer is not None
         execute = self._chosen()
         picked = self._due and not self._cleared and self._sampler is not None and self._sampler.pick()
@@ -353,7 +353,7 @@ class Executor:
         server = self._session.server
         if server.scheduler.suspended and "allow_busy" not in entry.flags:
             return True
-        return bool(server.pause_until_ms) and is_paused(self._session, entry, request)
+        return bool(server.admission.pause_until_ms) and is_paused(self._session, entry, request)
 
 
 def _unknown(request: list[bytes]) -> str:

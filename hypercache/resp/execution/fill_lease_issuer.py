@@ -101,7 +101,7 @@ class FillLeaseIssuer:
 
 def issuer_for(session: Session) -> FillLeaseIssuer:
     """Return the node's issuer. Raises CommandError unless the selected store supports fill leases."""
-    issuer = session.server.fill_leases
+    issuer = session.server.local.fill_leases
     if issuer is None or session.store.level != ASYNC or session.store.log is not None:
         raise CommandError("ERR fill leases require a store of level async")
     return issuer

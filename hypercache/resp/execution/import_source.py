@@ -25,7 +25,7 @@ _FEATURE_LEVEL: Final = 4
 
 def require_import_level(server: ServerContext) -> None:
     """Raise CommandError if the cluster may have members that do not know import mode."""
-    if server.feature_level() < _FEATURE_LEVEL:
+    if server.cluster.feature_level() < _FEATURE_LEVEL:
         required = describe_level(_FEATURE_LEVEL)
         raise CommandError(f"ERR {IMPORT_MODE} requires {required}; hypercache status shows what holds the cluster back")
 

@@ -42,7 +42,7 @@ def run_to_completion(walk: Walk) -> bytes:
 
 def run_incrementally(session: Session, args: list[bytes], walk: Walk) -> bytes | None:
     """Run a walk in steps if its reply may be deferred, otherwise at once. ``args`` must be the command's own list object."""
-    steps = session.server.steps
+    steps = session.server.local.steps
     if steps is None or session.current_request is not args:
         return run_to_completion(walk)
     session.later = partial(steps.go, session, walk)
@@ -100,7 +100,7 @@ class StepScheduler:
 
     def _add(self, session: Session, walk: Walk, done: Done, result: Any) -> None:
         if isinstance(result, Exception):
-            session.server.report_failure(session.last_command, result)
+            session.server.process.report_failure(session.last_command, result)
             done(INTERNAL_ERROR)
             return
         self._running.append((session, walk, done, result))
@@ -129,7 +129,7 @@ class StepScheduler:
         except CommandError as refusal:
             reply = error(refusal.line)
         except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
-            session.server.report_failure(session.last_command, failure)
+            session.server.process.report_failure(session.last_command, failure)
             reply = INTERNAL_ERROR
         self._running.popleft()
         if reply is None and work is None and not session.closing:

@@ -27,8 +27,8 @@ def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
         raise DeferredReplyError(lambda done: session.server.scheduler.after(partial(submit, session, request, done)))
     if entry.denies_oom and not session.keyspace.has_room(session.store):
         return error(OUT_OF_MEMORY)
-    if session.server.write_refusal and "write" in entry.flags:
-        return error(session.server.write_refusal)
+    if session.server.admission.refuses_writes and "write" in entry.flags:
+        return error(session.server.admission.write_refusal)
     session.current_request = request
     return finish_call(session, call(session, entry, request))
 
@@ -88,7 +88,7 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
         if refusal is not None:
             done(error(refusal))
         elif "write" in entry.flags and needs_draft(session, entry, request):
-            session.server.plugin_writes.submit(session, [entry], [request], lambda replies: done(replies[0]))
+            session.server.local.plugin_writes.submit(session, [entry], [request], lambda replies: done(replies[0]))
         elif "write" in entry.flags:
             write = log.write if reservation is None else reservation.write
             write(

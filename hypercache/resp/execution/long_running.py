@@ -13,6 +13,7 @@ from greenlet import getcurrent, greenlet
 
 from hypercache.errors import CommandError
 from hypercache.limits import SCRIPT_FIRST_SLICE_SECONDS, SCRIPT_SLICE_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.replies import error
 
@@ -36,7 +37,7 @@ class ScriptScheduler:
 
     _clock: IReactorTime  # set together with `switch`
 
-    def __init__(self, server: ServerContext) -> None:
+    def __init__(self, server: ServerContext, clock: IReactorTime | None = None) -> None:
         self._server = server
         # Runs work in the greenlet, and returns its result or the suspension marker. None without a clock.
         self.switch: Callable[[Work], Any] | None = None
@@ -46,7 +47,7 @@ class ScriptScheduler:
         # The suspended command, if known, and a callback that runs before its reply is delivered.
         self.entry: Command | None = None
         self.on_end: Callable[[], None] | None = None
-        self.on_idle: Callable[[], None] = lambda: None  # called after suspended work has ended
+        self.on_idle: Listeners[[]] = Listeners()  # called after suspended work has ended
         # The frozen time that the work sees, and the end of its time slice (0 until it first checks the clock).
         self._began_ms = 0
         self._slice_end = 0.0
@@ -57,6 +58,8 @@ class ScriptScheduler:
         self._done: Callable[[bytes], None] | None = None
         # Callbacks that wait for the suspended work to end.
         self._callbacks: list[Callable[[], None]] = []
+        if clock is not None:
+            self.clock = clock
 
     @property
     def clock(self) -> IReactorTime | None:
@@ -159,11 +162,11 @@ class ScriptScheduler:
         keyspace.advance(now_ms)
         if result is LEFT:
             self._resumption = self._clock.callLater(0, self._resume)
-            self._server.busy_primaries.script_continues()
+            self._server.admission.busy_primaries.script_continues()
             return
-        self._server.busy_primaries.script_ended()
-        if self._server.reply_fence is not None:
-            self._server.reply_fence.script_ended(self._clock.seconds() - self._suspended_at)
+        self._server.admission.busy_primaries.script_ended()
+        if self._server.cluster.reply_fence is not None:
+            self._server.cluster.reply_fence.script_ended(self._clock.seconds() - self._suspended_at)
         self._set_suspended(suspended=False)
         on_end, self.on_end, self.entry, self._suspended_session = self.on_end, None, None, None
         if on_end is not None:
@@ -191,5 +194,5 @@ class ScriptScheduler:
     def _reply(self, failure: Exception) -> bytes:
         if isinstance(failure, CommandError):
             return error(failure.line)
-        self._server.report_failure("a script", failure)
+        self._server.process.report_failure("a script", failure)
         return INTERNAL_ERROR

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 def is_paused(session: Session, entry: Command, request: list[bytes]) -> bool:
     """Return True if a command must wait for the pause to end. Clears an expired pause."""
     server = session.server
-    if session.keyspace.now_ms >= server.pause_until_ms:
-        server.pause_until_ms = 0
+    if session.keyspace.now_ms >= server.admission.pause_until_ms:
+        server.admission.pause_until_ms = 0
         return False
-    if not server.pause_writes_only and ALLOW_PAUSED not in entry.traits:
+    if not server.admission.pause_writes_only and ALLOW_PAUSED not in entry.traits:
         return True
     transaction = session.transaction
     commands = transaction.queued if transaction is not None and RUNS_TRANSACTION in entry.traits else [(entry, request)]
@@ -35,7 +35,7 @@ def _writes(session: Session, entry: Command, request: list[bytes]) -> bool:
 
 def _script_flags(session: Session, entry: Command, request: list[bytes]) -> ScriptFlag:
     """Return a script's flags, or no flags if it is unknown or invalid."""
-    scripting, libraries = session.server.scripting, session.server.libraries
+    scripting, libraries = session.server.scripting, session.server.cluster.libraries
     script = None
     with suppress(CommandError):
         if entry.name == "eval":

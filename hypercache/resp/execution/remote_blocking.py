@@ -91,7 +91,7 @@ class RemoteSubscriptions:
         self._reserved: set[tuple[str, bytes, str]] = set()
         self._unsent: dict[tuple[StoreLike, str], list[bytes]] = {}
         self._flush_call: Any = None
-        server.channels.came = self._on_notified
+        server.channels.key_ready.subscribe(self._on_notified)
 
     def subscribe(self, store: StoreLike, key: bytes, kind: str, *, again: bool = False) -> None:
         """Request a notification when a key has a value of a type. ``again`` renews an existing subscription."""

@@ -78,5 +78,5 @@ class BusyPrimaries:
 def busy(session: Session, args: list[bytes]) -> bytes:
     """Handle a notice: ``error store [store …]``."""
     for store in args[2:] if session.forwarded else ():
-        session.server.busy_primaries.receive(store.decode(errors="replace"), args[1].decode(errors="replace"))
+        session.server.admission.busy_primaries.receive(store.decode(errors="replace"), args[1].decode(errors="replace"))
     return OK

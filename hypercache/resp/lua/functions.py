@@ -33,7 +33,7 @@ _NAMES: Final = "ERR Library names can only contain letters, numbers, or undersc
 
 
 def _libraries(session: Session) -> Libraries:
-    libraries = session.server.libraries
+    libraries = session.server.cluster.libraries
     if libraries is None:
         raise CommandError("ERR this node is not in the Raft group, which stores the libraries")
     return libraries
@@ -247,7 +247,7 @@ def stats(session: Session, args: list[bytes]) -> bytes:
 
 
 def _call(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
-    libraries = session.server.libraries
+    libraries = session.server.cluster.libraries
     scripting = session.server.scripting
     function = None if libraries is None else scripting.functions.get(args[1], libraries.all())
     if function is None:

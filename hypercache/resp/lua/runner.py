@@ -12,6 +12,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.limits import BUSY_SECONDS, LIBRARY_LOAD_SECONDS, MIB, SCRIPT_MEMORY_BYTES
+from hypercache.listeners import Listeners
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_slot, joined, other_databases
@@ -19,6 +20,7 @@ from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
+from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
 from hypercache.resp.lua.shebang import ScriptFlag
 from hypercache.resp.metadata.traits import ALLOW_SCRIPT, COUNTS_AS_WRITE, SELECTS_STORE
@@ -79,8 +81,9 @@ class ScriptRun(msgspec.Struct, eq=False):
 class Scripting:
     """Runs scripts and implements their host interface (`hypercache.scripting.runtime.Host`)."""
 
-    def __init__(self, server: ServerContext) -> None:
+    def __init__(self, server: ServerContext, environment: ScriptEnvironment | None = None) -> None:
         self._server = server
+        self._cluster = server.cluster
         self._session: Session | None = None
         self._run: ScriptRun | None = None
         # Deadline of the library that is being loaded.
@@ -90,11 +93,10 @@ class Scripting:
         self.key_locks = KeyLocks()  # key locks for scripts on Raft stores
         self.busy_after = BUSY_SECONDS  # seconds until other clients get BUSY errors; 0 for never
         self.allows_noscript = False  # allow ``noscript`` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)
-        self.warn: Callable[[str], None] = lambda _: None  # logs a warning from the node itself
         self._warned = False
-        self.on_loaded: Callable[[str], None] = lambda _: None  # gets the `slow_reason` of each new Lua state
-        self.seconds: Callable[[], float] = lambda: 0.0
-        self.write_log: Callable[[int, str], None] = lambda *_: None  # logs for scripts; levels 0 (debug) to 3 (warning)
+        self.on_loaded: Listeners[[str]] = Listeners()  # gets the `slow_reason` of each new Lua state
+        self.environment = environment or ScriptEnvironment()
+        self.seconds = self.environment.seconds  # cached, because each script calls it
 
     def _new_runtime(self) -> Runtime:
         # Imported lazily, so that a node without scripts does not load Lua.
@@ -105,7 +107,7 @@ class Scripting:
         self.on_loaded(runtime.slow_reason)
         if runtime.slow_reason and not self._warned:
             self._warned = True
-            self.warn(f"scripts run many times slower than they could: {runtime.slow_reason}")
+            self.environment.warn(f"scripts run many times slower than they could: {runtime.slow_reason}")
         if runtime.core_runtime is not None and server.core is not None:
             runtime.core_runtime.serve(engine_for(self._script_session(), server.table, RequestParser()))
             server.core.play((*self.scripts.finders, self._find_function))
@@ -120,7 +122,7 @@ class Scripting:
         return self._session
 
     def _find_function(self, name: bytes) -> Script | None:
-        libraries = self._server.libraries
+        libraries = self._cluster.libraries
         try:
             return None if libraries is None else self.functions.get(name, libraries.all())
         except CommandError:
@@ -310,7 +312,7 @@ class Scripting:
         refusal = self._check_command(run, entry, request)
         if refusal or entry is None:
             line = refusal.removeprefix("-")
-            server.count_error_in_script(None, f"-{line if line.partition(' ')[0].isupper() else f'ERR {line}'}".encode())
+            server.stats.count_error_in_script(None, f"-{line if line.partition(' ')[0].isupper() else f'ERR {line}'}".encode())
             if entry is not None:
                 entry.rejections += 1
             return refusal.encode(), b"refused"
@@ -341,7 +343,7 @@ class Scripting:
         if kind == _DOLLAR:
             return False if reply == b"$-1\r\n" else reply[reply.index(b"\n") + 1 : -2]
         if kind == _MINUS:
-            server.count_error_in_script(entry, reply)
+            server.stats.count_error_in_script(entry, reply)
         return reply, b"reply"
 
     def _may_use(self, run: ScriptRun, session: Session) -> bool:
@@ -451,7 +453,7 @@ class Scripting:
 
     def log(self, level: int, text: bytes) -> None:
         """Log a line."""
-        self.write_log(level, text.decode("utf-8", "replace"))
+        self.environment.write_log(level, text.decode("utf-8", "replace"))
 
     def name(self) -> bytes:
         """Return the name of the running script."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.listeners import Listeners
 from hypercache.resp.glob import Glob
+from hypercache.resp.pubsub.remote import NoRemoteChannels, RemoteChannels
 from hypercache.resp.replies import bulk
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -39,36 +41,23 @@ def subscription_reply(resp: int, kind: int, what: bytes, name: bytes, count: in
 class Channels:
     """A node's subscriptions."""
 
-    def __init__(self) -> None:
-        self.clock: IReactorTime | None = None  # the reactor; if None, messages are sent immediately
+    def __init__(self, clock: IReactorTime | None = None, alias_of: Callable[[bytes], bytes | None] = lambda channel: None) -> None:
+        self.clock = clock  # the reactor; if None, messages are sent immediately
         self.fan_out: Any = None  # batches the messages of one reactor iteration (`hypercache.core`); optional
         self._subscribers: dict[Name, dict[Session, None]] = {}
         self._globs: dict[bytes, Glob] = {}
         self._counts = [0, 0, 0]  # number of subscribed names per kind
-        # Called with a name and its local subscriber count whenever that count changes.
-        self.changed: Callable[[Name, int], None] = lambda *_: None
-        # Publishes a message on the other nodes and returns their subscriber count.
-        self.elsewhere: Callable[[int, bytes, bytes], int] = lambda kind, channel, message: 0
+        self.remote: RemoteChannels = NoRemoteChannels()
         # The number of messages sent to other nodes that must stay in order, and whether some may not have arrived yet.
         self.sent_count = 0
         self.is_unconfirmed = False
-        # Calls back, possibly at once, once they have arrived, except those on the given link
-        # (`hypercache.cluster.clients.publish_order`).
-        self.after_delivery: Callable[[Any, Callable[[], None]], None] = lambda link, done: done()
-        # Returns True if a channel has remote subscribers. `forget` is called when the result changes.
-        self.has_remote_subscribers: Callable[[int, bytes], bool] = lambda kind, channel: False
         # Returns the other name of a keyspace event's channel, or None. `forget` is called when the result changes.
-        self.alias_of: Callable[[bytes], bytes | None] = lambda channel: None
-        self.remote_count: Callable[[Name], int] = lambda name: 0  # returns a name's remote subscriber count
-        self.remote_names: Callable[[], Iterable[Name]] = tuple
-        # Notifies the node on a link that a key it is blocked on is ready. Arguments: the link, the store name, the key, the
-        # awaited type and the actual type.
-        self.notify_node: Callable[[Any, str, bytes, str, str], None] = lambda link, store, key, kind, found: None
-        # Called with the same arguments, except the link, when this node receives such a notification.
-        self.came: Callable[[str, bytes, str, str], None] = lambda store, key, kind, found: None
+        self.alias_of = alias_of
+        # Called with the arguments of `RemoteChannels.notify_node`, except the link, when this node receives such a notification.
+        self.key_ready: Listeners[[str, bytes, str, str]] = Listeners()
 
     def __bool__(self) -> bool:
-        return bool(self._subscribers) or bool(list(self.remote_names()))
+        return bool(self._subscribers) or bool(list(self.remote.names()))
 
     def listen(self, session: Session, name: Name) -> None:
         """Subscribe a session."""
@@ -84,7 +73,7 @@ class Channels:
             return
         subscribers[session] = session.channels[name] = None
         session.listens[name[0]] += 1
-        self.changed(name, len(subscribers))
+        self.remote.count_changed(name, len(subscribers))
 
     def leave(self, session: Session, name: Name) -> None:
         """Unsubscribe a session."""
@@ -100,7 +89,7 @@ class Channels:
             if name[0] == PATTERN:
                 del self._globs[name[1]]
             self.forget(name)
-        self.changed(name, len(subscribers))
+        self.remote.count_changed(name, len(subscribers))
 
     def leave_all(self, session: Session) -> None:
         """Remove all subscriptions of a closed session."""
@@ -109,7 +98,7 @@ class Channels:
 
     def publish(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to subscribers on all nodes and return their number."""
-        return self.publish_local(kind, channel, message) + self.elsewhere(kind, channel, message)
+        return self.publish_local(kind, channel, message) + self.remote.publish(kind, channel, message)
 
     def publish_local(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to local subscribers and return their number."""
@@ -174,7 +163,7 @@ class Channels:
 
     def count(self, name: Name, *, here: bool = False) -> int:
         """Return the subscriber count of a name, cluster-wide or only on this node."""
-        return len(self._subscribers.get(name, ())) + (0 if here else self.remote_count(name))
+        return len(self._subscribers.get(name, ())) + (0 if here else self.remote.count(name))
 
     def count_of(self, kind: int) -> int:
         """Return the number of names of a kind that have local subscribers."""
@@ -182,4 +171,4 @@ class Channels:
 
     def names(self, kind: int, *, here: bool = False) -> list[bytes]:
         """Return the subscribed names of a kind, cluster-wide or only on this node."""
-        return list({name: None for of, name in (*self._subscribers, *(() if here else self.remote_names())) if of == kind})
+        return list({name: None for of, name in (*self._subscribers, *(() if here else self.remote.names())) if of == kind})

@@ -32,6 +32,20 @@ def notify(session: Session, family: str, event: str, key: bytes) -> None:
         events.happened(session.store, family, event, key)
 
 
+def channel_alias(keyspace: KeyspaceLike, channel: bytes) -> bytes | None:
+    """For a channel of a mapped database number, return the channel that the store has without the mapping."""
+    mapped = keyspace.mapped
+    if not (mapped and channel.startswith(KEY_EVENT_PREFIXES)):
+        return None
+    prefix, _, rest = channel.partition(b"@")
+    db, separator, rest = rest.partition(b"__:")
+    name = next((name for number, name in mapped.items() if db == b"%d" % number), None)
+    if name is None or not separator:
+        return None
+    own = next((number for number in keyspace.numbers_of(name) if number not in mapped), name)
+    return b"%b@%b__:%b" % (prefix, str(own).encode(), rest)
+
+
 class KeyspaceEvents:
     """Publishes key events on the ``__keyspace@…`` and ``__keyevent@…`` channels."""
 
@@ -39,7 +53,6 @@ class KeyspaceEvents:
         self._channels = channels
         self._keyspace = keyspace
         self._chosen: frozenset[str] = frozenset()
-        channels.alias_of = self._alias_of
 
     @property
     def classes(self) -> str:
@@ -51,19 +64,6 @@ class KeyspaceEvents:
     def classes(self, classes: str) -> None:
         self._chosen = enabled = parse_event_classes(classes)
         self._keyspace.events = self if enabled & {"K", "E"} else None
-
-    def _alias_of(self, channel: bytes) -> bytes | None:
-        """For a channel of a mapped database number, return the channel that the store has without the mapping."""
-        mapped = self._keyspace.mapped
-        if not (mapped and channel.startswith(KEY_EVENT_PREFIXES)):
-            return None
-        prefix, _, rest = channel.partition(b"@")
-        db, separator, rest = rest.partition(b"__:")
-        name = next((name for number, name in mapped.items() if db == b"%d" % number), None)
-        if name is None or not separator:
-            return None
-        own = next((number for number in self._keyspace.numbers_of(name) if number not in mapped), name)
-        return b"%b@%b__:%b" % (prefix, str(own).encode(), rest)
 
     def is_enabled(self, family: str) -> bool:
         """Return whether an event class is enabled."""

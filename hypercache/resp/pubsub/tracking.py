@@ -12,6 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import TRACKED_KEYS_MAX_COUNT
+from hypercache.listeners import Listeners
 from hypercache.resp.metadata.traits import IS_BATCH
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, bulks, integer, nil, push
@@ -221,15 +222,16 @@ class TrackingTable:
 class Trackers:
     """All tracking clients of a node."""
 
-    def __init__(self) -> None:
-        self.clock: IReactorTime | None = None  # the reactor; if None, the caller must send the invalidations
+    def __init__(self, clock: IReactorTime | None = None) -> None:
+        self.clock = clock  # the reactor; if None, the caller must send the invalidations
         self.here = TrackingTable()  # reads from local stores
         self.elsewhere = TrackingTable()  # reads from other nodes
         self.prefixes: dict[bytes, dict[Tracking, None]] = {}  # broadcast subscribers by prefix
         # The client and keys of the write being processed, for NOLOOP; None if the writer is unknown.
         self.writer: tuple[Tracking, frozenset[bytes]] | None = None
-        self.watchers: list[Callable[[], None]] = []  # called when a client starts or stops tracking, or prefixes change
-        self.catch_up: Callable[..., None] = lambda **_: None  # `Changes.drain`: processes all pending local changes
+        self.watchers: Listeners[[]] = Listeners()  # called when a client starts or stops tracking, or prefixes change
+        # Processes all pending local changes. It is the bound method `Changes.drain`, because tracked commands call it.
+        self.catch_up: Callable[[], None] = lambda: None
         self._max_keys = TRACKED_KEYS_MAX_COUNT
         self._clients: dict[int, Tracking] = {}
         self._last_id = 0
@@ -252,7 +254,7 @@ class Trackers:
         for prefix in prefixes:
             tracking.prefixes[prefix] = None
             self.prefixes.setdefault(prefix, {})[tracking] = None
-        self._notify_watchers()
+        self.watchers()
         return tracking
 
     def stop(self, session: Session) -> None:
@@ -271,11 +273,7 @@ class Trackers:
         if not self._clients:
             self.here.clear()
             self.elsewhere.clear()
-        self._notify_watchers()
-
-    def _notify_watchers(self) -> None:
-        for watcher in self.watchers:
-            watcher()
+        self.watchers()
 
     # Reads
 

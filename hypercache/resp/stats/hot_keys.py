@@ -154,7 +154,7 @@ class HotKeys:
 
 def _cpu_milliseconds(server: ServerContext) -> tuple[int, int]:
     """Return the user and system time of the process."""
-    fields = server.sections["cpu"]() if "cpu" in server.sections else {}
+    fields = server.stats.sections["cpu"]() if "cpu" in server.stats.sections else {}
     return round(1000 * float(fields.get("used_cpu_user", 0))), round(1000 * float(fields.get("used_cpu_sys", 0)))
 
 

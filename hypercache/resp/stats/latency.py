@@ -136,7 +136,7 @@ def latency_doctor(session: Session, args: list[bytes]) -> bytes:
 def latency_histogram(session: Session, args: list[bytes]) -> bytes:
     """Reply with call counts and cumulative histograms in microseconds, for the named commands or all."""
     server = session.server
-    server.settle()
+    server.stats.settle()
     if len(args) > 2:
         named = [server.table.named(name) for name in args[2:]]
         chosen = [each for entry in named if entry is not None for each in (entry, *entry.subcommands.values())]

@@ -128,9 +128,9 @@ def request_size(request: list[bytes]) -> int:
 class CommandMonitor:
     """A node's command logs, latency monitor, hot key tracker and MONITOR clients."""
 
-    def __init__(self, server: ServerContext, *, logs_sizes: bool = True) -> None:
+    def __init__(self, server: ServerContext, *, logs_sizes: bool = True, timer: Callable[[], int] = lambda: 0) -> None:
         self._server = server
-        self.timer: Callable[[], int] = lambda: 0  # monotonic clock in nanoseconds
+        self.timer = timer  # monotonic clock in nanoseconds
         self.took_ns = 0
         self.slow = CommandLog(_SLOW_MICROSECONDS, self.update_thresholds)
         self.large_requests = CommandLog(_LARGE_BYTES if logs_sizes else -1, self.update_thresholds)

@@ -101,7 +101,7 @@ def trace(session: Session, args: list[bytes]) -> bytes:
     if args[1].upper() == b"OFF":
         session.trace = None
         return OK
-    tracer = session.server.tracer
+    tracer = session.server.process.tracer
     if tracer is None:
         raise CommandError("ERR tracing is not available here")
     session.trace = tracer.accept(args[1]) or UNTRACED

@@ -49,7 +49,9 @@ def node_parameters(
             _number("latency-monitor-threshold", server.monitor, "latency_threshold"),
             *_of_latencies(server.monitor),
             _number("tracking-table-max-keys", server.trackers, "max_keys", highest=_LONG_MAX),
-            Parameter("notify-keyspace-events", lambda: server.events.classes, partial(setattr, server.events, "classes")),
+            Parameter(
+                "notify-keyspace-events", lambda: server.config.events.classes, partial(setattr, server.config.events, "classes")
+            ),
             *_packing(server.packing),
             *fixed_parameters(settings, port_of),
             *unused_parameters(),

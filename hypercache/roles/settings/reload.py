@@ -66,12 +66,12 @@ def apply_settings(before: Settings, after: Settings, clients: ClientFactory | N
             setattr(clients.limits, LIMITS[name], value)
         elif clients is not None and name in PARAMETERS:
             try:
-                clients.server.parameters.set_all([(PARAMETERS[name], parameter_text(after, name))])
+                clients.server.config.parameters.set_all([(PARAMETERS[name], parameter_text(after, name))])
             except CommandError as refusal:
                 _log.error("{name} was not changed: {reason}", name=name, reason=refusal.line)
                 continue
-            if name in CLUSTER_WIDE and clients.server.overrides is not None:
-                clients.server.overrides.reconfigured(PARAMETERS[name], configured_text(after, name))
+            if name in CLUSTER_WIDE and clients.server.cluster.overrides is not None:
+                clients.server.cluster.overrides.reconfigured(PARAMETERS[name], configured_text(after, name))
         else:
             postponed.append(name)
             continue

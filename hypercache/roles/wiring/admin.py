@@ -80,7 +80,7 @@ class AdminWiring:
         cluster_port.add_handler(self.inspector.handler())
         self.cluster = ClusterReport(self.inspector, status, time.time)
         if server is not None:
-            server.collect_report = self._collect_report
+            server.cluster.reports = self
         self.resource = AdminResource(
             Exposition(cluster_port.metrics, self._stats),
             status,
@@ -89,7 +89,9 @@ class AdminWiring:
             not_ready_reason=not_ready_reason,
         )
 
-    def _collect_report(self, done: Callable[[dict[str, Any] | None], None]) -> None:
+    def collect_report(self, done: Callable[[dict[str, Any] | None], None]) -> None:
+        """Serve HYPERCACHE.REPORT (`hypercache.resp.contracts.ClusterReports`)."""
+
         def failed(failure: Any) -> None:
             report_failure("hypercache.report", failure.value)
             done(None)

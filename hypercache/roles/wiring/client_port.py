@@ -22,10 +22,10 @@ from hypercache.plugin_loader.commands import checked_command
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
-from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.resp.execution.incremental import StepScheduler
+from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
 from hypercache.resp.snapshots import Snapshots
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.config import RespSettings, Settings
+    from hypercache.persistence.identity import Identity
     from hypercache.resp.context import Services
     from hypercache.resp.table import Command
     from hypercache.roles.environment import Environment
@@ -81,6 +82,10 @@ def make_server(
         keyspace=keyspace,
         rng=context.rng,
         report_failure=context.command_failed,
+        table=clients.table,
+        clock=reactor,
+        timer=time.perf_counter_ns,
+        feature_level=partial(_feature_level, context.identity, settings),
         tracer=context.tracer,
         targets=TargetConnections(reactor),
         snapshots=Snapshots(reactor),
@@ -96,11 +101,8 @@ def make_server(
         },
         **services,
     )
-    server.monitor.timer = time.perf_counter_ns
-    server.table = clients.table
-    server.waiting = WaitQueues(server, reactor)
     _configure(server, settings)
-    server.parameters = node_parameters(settings, keyspace, server, clients.limits, context.policies, context.ports.port_of)
+    server.config.parameters = node_parameters(settings, keyspace, server, clients.limits, context.policies, context.ports.port_of)
     return server
 
 
@@ -108,40 +110,48 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     """Replace the defaults of the server context with the settings."""
     server.value_max_bytes = settings.resp.value_max
     server.packing = msgspec.convert(settings.encoding, Packing, from_attributes=True)
-    server.events.classes = event_classes(settings.resp)
+    server.config.events.classes = event_classes(settings.resp)
     server.scripting.busy_after = settings.resp.busy_reply_threshold
     server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
     # With redirection, a client must follow -MOVED and therefore has to know of the cluster.
     redirects = settings.cluster.routing == "redirect" and settings.resp.standalone == "auto"
-    server.standalone = "never" if redirects else settings.resp.standalone
+    server.config.standalone = "never" if redirects else settings.resp.standalone
     server.sentinel.names = sentinel_names(settings.resp)
     server.sentinel.requires_auth = settings.resp.sentinel_auth
     server.sentinel.shows_actual_role = settings.resp.role == "actual"
-    server.database_map.configured = stores_by_number(settings.resp)
-    server.database_map.update({})
+    server.config.database_map.configured = stores_by_number(settings.resp)
+    server.config.database_map.update({})
 
 
-def connect_scripts(server: ServerContext, changes: Changes, reactor: IReactorTime, slices: IReactorTime | None = None) -> None:
-    """Let scripts write to the log and be suspended. The changes of a suspended script are dispatched when it has ended."""
-    server.scheduler.clock = slices or reactor
-    server.scheduler.on_idle = changes.schedule_dispatch
+def _feature_level(identity: Identity, settings: Settings) -> int:
+    """Return the cluster's feature level, as far as this member knows."""
+    if identity.clustered or settings.cluster.join:
+        return identity.feature_level
+    # A founder serves clients shortly before it has committed its level.
+    return max(identity.feature_level, settings.cluster.max_feature_level or FEATURE_LEVEL)
+
+
+def script_environment(reactor: IReactorTime, slices: IReactorTime) -> ScriptEnvironment:
+    """Return an environment in which scripts write to the log, and run in time slices of the clock ``slices``."""
+    return ScriptEnvironment(
+        clock=slices, seconds=reactor.seconds, warn=lambda text: _log.warn("{text}", text=text), write_log=log_script_message
+    )
+
+
+def hold_script_changes(server: ServerContext, changes: Changes) -> None:
+    """Dispatch the changes of a suspended script only when it has ended."""
+    server.scheduler.on_idle.subscribe(changes.schedule_dispatch)
     changes.script_suspended = partial(getattr, server.scheduler, "suspended")
-    server.scripting.seconds = reactor.seconds
-    server.scripting.warn = lambda text: _log.warn("{text}", text=text)
-    server.scripting.write_log = log_script_message
 
 
 def share_parameters(context: Environment, server: ServerContext, cluster_port: ClusterPort) -> None:
     """Apply the saved cluster-wide values from CONFIG SET, and exchange them with the other members."""
     settings = context.settings
-    # A founder serves clients shortly before it has committed its level.
-    identity, founding_level = context.identity, 0 if settings.cluster.join else settings.cluster.max_feature_level or FEATURE_LEVEL
-    server.feature_level = lambda: max(identity.feature_level, 0 if identity.clustered else founding_level)
-    server.overrides = overrides = ClusterOverrides(
-        server.parameters,
+    server.cluster.overrides = overrides = ClusterOverrides(
+        server.config.parameters,
         {parameter: configured_text(settings, name) for name, parameter in CLUSTER_WIDE.items()} | {IMPORT_MODE: None},
         context.overrides_file,
-        own_id=identity.node_id,
+        own_id=context.identity.node_id,
         wall=context.wall,
     )
     cluster_port.watch_links(overrides)

@@ -44,8 +44,8 @@ class CompiledPaths:
             "forwarding": partial(_forwarding, server),
             **self._checks,
         }
-        server.sections["compiled"] = self.info
-        server.scripting.on_loaded = self._add_scripts
+        server.stats.sections["compiled"] = self.info
+        server.scripting.on_loaded.subscribe(self._add_scripts)
 
     def _add_scripts(self, slow_reason: str) -> None:
         self._checks["scripts"] = lambda: iter([slow_reason])
@@ -99,7 +99,7 @@ def _commands(server: ServerContext, *, reads_suffice: bool = False) -> Iterator
     if server.core is not None and server.core.paused:
         if server.monitor.observes_all:
             yield "MONITOR, HOTKEYS or a very low slowlog-log-slower-than observes every command"
-        yield "writes are refused" if server.write_refusal else "commands are paused"
+        yield "writes are refused" if server.admission.write_refusal else "commands are paused"
     keyspace: Any = server.keyspace
     for store in keyspace.all_stores():
         table = store.table

@@ -117,7 +117,7 @@ class RaftWiring:
 
     def serve(self, server: ServerContext) -> None:
         """Keep the server context's database numbers, features and users up to date. Raises ConfigurationError."""
-        self._database_map = server.database_map
+        self._database_map = server.config.database_map
         self._database_map.update(self._databases)
         self.features.changed.subscribe(server.set_unsupported)
         server.set_unsupported(self.features.unsupported)

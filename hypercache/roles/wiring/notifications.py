@@ -24,7 +24,6 @@ def connect_notifications(
     on_prefix_interest: PrefixInterest = lambda *_: None,
 ) -> RemoteTracking:
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the receiver of the invalidations."""
-    server.trackers.clock = server.channels.clock = clock
     tracking = RemoteTracking(server.trackers)
     pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.on_tracked_keys)
     barrier.before_round.subscribe(pubsub.flush)

@@ -98,6 +98,7 @@ class ProxyWiring:
             members=ProxyMembers(client, self._own_id, self.ring.slot_counts),
             barrier=self._barrier,
             router=self.router,
+            no_quorum_reason=self.not_ready_reason,
         )
         cluster_port.watch_links(self, self.near)
         if self.filtering is not None:
@@ -122,7 +123,6 @@ class ProxyWiring:
     def serve(self, server: ServerContext) -> None:
         """Add the components that need the server context, which was constructed with `services`."""
         self._server = server
-        server.sentinel.no_quorum_reason = self.not_ready_reason
         self._users = ProxyUsers(self._client, server.users)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
@@ -178,7 +178,7 @@ class ProxyWiring:
         for name in self._stores.changed(before, after):
             self.near.drop(name)
         if before.stores != after.stores or before.databases != after.databases:
-            self._server.database_map.update(after.databases)
+            self._server.config.database_map.update(after.databases)
         self.router.set_replicas(after.replicas)
         if affects_sharding(before, after):
             self.router.refresh_engines()

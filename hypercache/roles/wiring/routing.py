@@ -130,6 +130,7 @@ class RoutingWiring:
             router=self.router,
             topology=self._topology,
             near=self._near,
+            no_quorum_reason=lambda: sharding.no_quorum_reason(has_leader=bool(control.leader)),
         )
 
     def _make_auto_sharding(self, stores: ClusterStores) -> AutoSharding | None:
@@ -153,9 +154,8 @@ class RoutingWiring:
             silence=self._silence,
             changed=server.sentinel.announce,
         )
-        server.sentinel.no_quorum_reason = lambda: self._sharding.no_quorum_reason(has_leader=bool(self._control.leader))
         self.replica_acks = self._make_replica_acks()
-        server.copies = WaitService(server, self.replica_acks, self._reactor)
+        server.cluster.copies = WaitService(server, self.replica_acks, self._reactor)
         self._cluster_port.busy.is_working = self._has_long_work
         self._follow_ownership()
         self._connect_peers()
@@ -168,7 +168,7 @@ class RoutingWiring:
         self.reply_fence.stop()
 
     def _has_long_work(self) -> bool:
-        steps = self._server.steps
+        steps = self._server.local.steps
         if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
             return True
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
@@ -228,7 +228,7 @@ class RoutingWiring:
             self.fence.confirm()
 
     def _shares_expiry_events(self) -> bool:
-        return self._server.events.is_enabled("x") and self._control.state.feature_level >= _EXPIRY_EVENTS_LEVEL
+        return self._server.config.events.is_enabled("x") and self._control.state.feature_level >= _EXPIRY_EVENTS_LEVEL
 
     def _expire_before_leaving(self, old: View, new: View) -> None:
         """At the end of a plan, publish the expired keys of the slots that this node still serves but is about to lose."""
@@ -269,11 +269,11 @@ class RoutingWiring:
                 # After a stall the fence gives it time to find the leader.
                 sharding.ring.refuse(refusing=not has_leader)
         sharding.clock_skew.correct(latest=is_in_sync)
-        self._server.write_refusal = sharding.clock_skew.refusal()
+        self._server.admission.write_refusal = sharding.clock_skew.refusal()
 
     def _yield_to_duplicate(self) -> None:
         """Refuse writes, and in a cluster all requests: another process is running with this node id, or its history has forked."""
-        self._server.write_refusal = self._identity.write_refusal
+        self._server.admission.write_refusal = self._identity.write_refusal
         if self._identity.forked or not self._sharding.alone:
             self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
             self._sharding.ring.refuse(refusing=True)

@@ -70,7 +70,7 @@ class NodeStats:
 
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
-        view, issuer = self._replication.replicator.ring.view, self._clients.server.fill_leases
+        view, issuer = self._replication.replicator.ring.view, self._clients.server.local.fill_leases
         return {
             "node": {**identity_stats(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
             "clients": client_stats(self._clients),
@@ -128,7 +128,7 @@ def persistence_stats(info: Mapping[str, Any]) -> dict[str, Any]:
 
 def traffic_counters(server: ServerContext) -> Traffic:
     """Return the counters of the traffic history. A forwarded command counts only at the member that received it."""
-    server.settle()
+    server.stats.settle()
     entries = server.table.called()
     keyspace: Any = server.keyspace
     stores = keyspace.all_stores()
@@ -158,7 +158,7 @@ def client_stats(clients: ClientFactory) -> Mapping[str, int]:
 
 def command_stats(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
     """Return call counts and durations per command. ``within`` is a histogram with bucket limits in seconds."""
-    server.settle()
+    server.stats.settle()
     return {
         entry.name: {
             "calls": entry.calls,

@@ -212,7 +212,7 @@ class Publish(Message, frozen=True, gc=False):
     PARTS = (u8("kind"), length("channel", 4), length("message", 4), blob("channel"), blob("message"))
     kind: int  # 0 channel, 2 shard channel, 3 key invalidation, 4 wake-up of clients blocked on a key
     channel: bytes  # by kind: the channel name, the key prefix, or the key
-    message: bytes  # by kind: the message, a RESP array of keys, or data from `resp.pubsub.channels.Channels.notify_node`
+    message: bytes  # by kind: the message, a RESP array of keys, or data from `resp.pubsub.remote.RemoteChannels.notify_node`
 
 
 class Interest(Message, frozen=True, gc=False):

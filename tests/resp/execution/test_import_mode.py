@@ -137,5 +137,5 @@ def test_an_expired_key_that_is_dropped_for_memory_counts_as_evicted():
 
 def test_the_mode_requires_feature_level_4():
     target = Target("async")
-    target.client.server.feature_level = lambda: 3
+    target.client.server.cluster.feature_level = lambda: 3
     assert target.other("CONFIG SET Import-Mode YES").startswith(b"-ERR import-mode requires feature level 4")

@@ -29,7 +29,7 @@ _ADMIN: Final = "admin stale"
 
 
 def _topology(session: Session) -> Topology:
-    return (session.server.topology or StandaloneTopology(session.server)).of(session.store.name)
+    return (session.server.cluster.topology or StandaloneTopology(session.server)).of(session.store.name)
 
 
 def _cached_reply(session: Session, topology: Topology, name: str, build: Callable[[int, Topology], bytes]) -> bytes:

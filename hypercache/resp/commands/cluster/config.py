@@ -21,7 +21,7 @@ _command = partial(command, group=_GROUP, since="7.0.0")
 
 
 def _overrides(session: Session) -> Overrides:
-    overrides = session.server.overrides
+    overrides = session.server.cluster.overrides
     if overrides is None:
         raise CommandError("ERR this server has no cluster-wide parameters")
     return overrides

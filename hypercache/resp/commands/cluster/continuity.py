@@ -46,10 +46,10 @@ class Continuity(msgspec.Struct, frozen=True):
 
 def _report_later(server: ServerContext, done: Callable[[bytes], None]) -> None:
     """Wait briefly for the replicas of this node's writes, as WAIT does. Then call ``done`` with the report."""
-    if server.copies is None:
+    if server.cluster.copies is None:
         done(error(_NO_MEMBER))
         return
-    keyspace, written = server.keyspace, server.copies.written
+    keyspace, written = server.keyspace, server.cluster.copies.written
     stores = {number: store for store in keyspace.all_stores() for number in keyspace.numbers_of(store.name)}
     counts: list[int] = []
 
@@ -68,13 +68,13 @@ def _report_later(server: ServerContext, done: Callable[[bytes], None]) -> None:
 
 
 def _report(server: ServerContext, written: ReplicationProgress, stores: dict[int, StoreLike], acknowledged: int) -> bytes:
-    members = [] if server.members is None else list(server.members.all())
+    members = [] if server.cluster.members is None else list(server.cluster.members.all())
     own = next((each for each in members if each.is_self), None)
     if own is None:
         return error(_NO_MEMBER)
     names = [each.session.name.decode(errors="replace") for each in server.clients if each.session.name]
     report = Continuity(
-        run_id=server.run_id,
+        run_id=server.process.run_id,
         is_in_sync=own.is_in_sync and own.state in ("up", "leaving"),
         failover_ms=written.lost_ms,
         owners=sum(each.slots > 0 for each in members),

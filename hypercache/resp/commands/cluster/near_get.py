@@ -12,17 +12,18 @@ from hypercache.resp.table import command, container
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
-    class NearReads(Protocol):
-        """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.NearPusher`."""
 
-        def reads(self, requester: Any, store: Any, key: bytes) -> tuple[int, int]:
-            """Subscribe ``origin_link`` to a key's changes. Return the slot's view and the sequence number of its next change."""
+class NearReads(Protocol):
+    """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.NearPusher`."""
 
-        def reader(self, requester: Any, *, skips_own_writes: bool) -> Any:
-            """Return a `Session.tracking` object that records the reads of another node's tracking clients.
+    def reads(self, requester: Any, store: Any, key: bytes) -> tuple[int, int]:
+        """Subscribe ``origin_link`` to a key's changes. Return the slot's view and the sequence number of its next change."""
 
-            ``skips_own_writes`` means that the other node itself invalidates the keys that these commands write.
-            """
+    def reader(self, requester: Any, *, skips_own_writes: bool) -> Any:
+        """Return a `Session.tracking` object that records the reads of another node's tracking clients.
+
+        ``skips_own_writes`` means that the other node itself invalidates the keys that these commands write.
+        """
 
 
 _NAME: Final = "hypercache.near"
@@ -38,7 +39,7 @@ def near_get(session: Session, args: list[bytes]) -> bytes:
     A sequence number of -1 means that the value must not be cached. A TTL of -1 means no expiry.
     """
     key, store = args[2], session.store
-    near = session.server.near
+    near = session.server.cluster.near
     view, sequence = (0, -1) if near is None or session.origin_link is None else near.reads(session.origin_link, store, key)
     value = store.get(key)
     if type(value) is not bytes:

@@ -22,7 +22,7 @@ _ID_END: Final = 1 << 64
 
 
 def _members(session: Session) -> ClusterMembers:
-    members = session.server.members
+    members = session.server.cluster.members
     if members is None:
         raise CommandError("ERR this node is not in the Raft group, which manages the members")
     return members

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 )
 def report(session: Session, args: list[bytes]) -> None:
     """Reply once all members have sent their reports or timed out."""
-    collect = session.server.collect_report
-    if collect is None:
+    reports = session.server.cluster.reports
+    if reports is None:
         raise CommandError("ERR this server is not in a cluster")
-    session.later = lambda done: collect(lambda cluster: done(_reply(cluster)))
+    session.later = lambda done: reports.collect_report(lambda cluster: done(_reply(cluster)))
 
 
 def _reply(cluster: dict[str, Any] | None) -> bytes:

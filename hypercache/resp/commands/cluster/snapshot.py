@@ -43,7 +43,7 @@ def _call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
 def _backup_of(session: Session) -> Backup:
     snapshots = snapshots_of(session)
     if session not in snapshots.backups:
-        token = session.server.run_id.encode() + session.server.rng.randbytes(8)
+        token = session.server.process.run_id.encode() + session.server.rng.randbytes(8)
         snapshots.backups[session] = Backup(token, snapshots.clock.callLater(BACKUP_RENEW_SECONDS, _renew, session))
     return snapshots.backups[session]
 
@@ -130,7 +130,7 @@ def read(session: Session, args: list[bytes]) -> bytes | None:
     cursor, entry = backup.cursors[session.store.name], queries.share_page
     if not cursor.nodes:
         return nil(session.resp)
-    size = min(TRANSFER_BATCH_BYTES, session.server.output_max() // 2 or TRANSFER_BATCH_BYTES)
+    size = min(TRANSFER_BATCH_BYTES, session.server.config.output_max() // 2 or TRANSFER_BATCH_BYTES)
     request = queries.share_request(entry, backup.token, b"%d" % cursor.page, b"%d" % size)
 
     def advance(reply: bytes) -> bytes:

@@ -35,7 +35,7 @@ _NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"
 
 
 def _stores(session: Session) -> NamedStores:
-    stores = session.server.stores
+    stores = session.server.cluster.stores
     if stores is None:
         raise CommandError("ERR this node is not in the Raft group, which defines the stores")
     return stores
@@ -179,7 +179,7 @@ def used(session: Session, args: list[bytes]) -> None:
 )
 def drop(session: Session, args: list[bytes]) -> None:
     """Drop a store and its data."""
-    session.later = partial(session.server.database_map.change, session, partial(_stores(session).drop, _name(args[2])))
+    session.later = partial(session.server.config.database_map.change, session, partial(_stores(session).drop, _name(args[2])))
 
 
 def _map(session: Session, argument: bytes, name: str) -> None:
@@ -189,7 +189,7 @@ def _map(session: Session, argument: bytes, name: str) -> None:
     if refusal := server.unsupported.get("DATABASE_MAP"):
         raise CommandError(refusal)
 
-    session.later = partial(server.database_map.change, session, partial(stores.map, number, name))
+    session.later = partial(server.config.database_map.change, session, partial(stores.map, number, name))
 
 
 @_command(

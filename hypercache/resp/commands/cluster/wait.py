@@ -226,10 +226,10 @@ def _least(results: list[Copies]) -> Copies:
 
 
 def _sync_log(server: ServerContext, done: Callable[[bool], None]) -> None:
-    if server.saving is None or server.saving.mode != "log":
+    if server.local.saving is None or server.local.saving.mode != "log":
         done(False)
     else:
-        server.saving.sync(done)
+        server.local.saving.sync(done)
 
 
 def _parse_timeout(argument: bytes) -> int:
@@ -264,7 +264,7 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""
     count = parse_int(args[1])
     timeout_ms = _parse_timeout(args[2])
-    copies = session.server.copies
+    copies = session.server.cluster.copies
     if copies is None or not _may_block(session, args):
         return ZERO
     known = copies.known(session)
@@ -298,11 +298,11 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError("ERR value is out of range, must be positive")
     timeout_ms = _parse_timeout(args[3])
     server, store = session.server, session.store
-    copies = server.copies
+    copies = server.cluster.copies
     if copies is not None and store.level == RAFT:
         # A majority has synced each write before its reply.
         return Copies(1, copies.written.always(store) or 0).encode()
-    if local and (server.saving is None or server.saving.mode != "log"):
+    if local and (server.local.saving is None or server.local.saving.mode != "log"):
         raise CommandError("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
     if copies is None or not _may_block(session, args):
         return _NOWHERE.encode()
@@ -321,7 +321,7 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
 )
 def copied(session: Session, args: list[bytes]) -> bytes | None:
     """Reply with the replica count for this node's writes: ``numreplicas``."""
-    copies = session.server.copies
+    copies = session.server.cluster.copies
     if copies is None:
         return ZERO
     count = partial(copies.written.count, session.store, parse_int(args[1]), _RESPONSE_SECONDS)
@@ -335,7 +335,7 @@ _internal = partial(command, group="server", between_nodes=True)
 @_internal(_DURABLE, 2, "readonly stale", "Makes this node's writes durable and counts their copies, for another node.")
 def durable_copies(session: Session, args: list[bytes]) -> bytes | None:
     """Reply as WAITAOF does, for this node's writes: ``numreplicas``."""
-    copies = session.server.copies
+    copies = session.server.cluster.copies
     if copies is None:
         return _NOWHERE.encode()
     count = partial(copies.count_durable, session.store, parse_int(args[1]))

@@ -365,7 +365,7 @@ def object_refcount(session: Session, args: list[bytes]) -> bytes:
     if value is None:
         return nil(session.resp)
     keyspace = session.keyspace
-    by_use = keyspace.maxmemory and session.server.parameters.all()["maxmemory-policy"].read().endswith(("lru", "lfu"))
+    by_use = keyspace.maxmemory and session.server.config.parameters.all()["maxmemory-policy"].read().endswith(("lru", "lfu"))
     return integer(_SHARED_COUNT) if type(value) is bytes and _SMALL_NUMBER.fullmatch(value) and not by_use else ONE
 
 

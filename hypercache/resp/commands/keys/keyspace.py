@@ -140,7 +140,7 @@ def _scan_shares(session: Session, args: list[bytes]) -> Shares:
     """Query the keys of the next slots. A key never changes slot, so a key that exists throughout is returned once."""
     cursor, count, pattern, kind = _parse_scan(args)
     first = min(cursor, SLOTS)
-    densities, density_key = session.server.keys_per_slot, (session.store.name, session.clustered)
+    densities, density_key = session.server.stats.keys_per_slot, (session.store.name, session.clustered)
 
     def query() -> Shares:
         width = min(max(1, round(min(count, SHARE_KEYS_COUNT) / densities[density_key])), SLOTS - first)

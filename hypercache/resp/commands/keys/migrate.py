@@ -222,7 +222,7 @@ def migrate(session: Session, args: list[bytes]) -> bytes | None:
 
     ``MIGRATE host port key|"" database milliseconds [COPY] [REPLACE] [AUTH password | AUTH2 user password] [KEYS key …]``
     """
-    request, targets = _parse(args), session.server.targets
+    request, targets = _parse(args), session.server.local.targets
     if targets is None:
         raise CommandError("ERR this server opens no connections")
     if not request.keys:

@@ -106,7 +106,7 @@ def _call_unless_halted(session: Session, entry: Command, request: list[bytes]) 
 
 def _coordinate(session: Session, invalidation: Invalidation, done: Callable[[bytes], None]) -> None:
     """Run an invalidation on all primaries of the selected store."""
-    router, barrier = session.server.router, session.server.barrier
+    router, barrier = session.server.router, session.server.cluster.barrier
     assert router is not None, "a server without a router invalidates its keys at once"
     call = partial(_call_unless_halted, session)
 

@@ -247,8 +247,10 @@ def client_pause(session: Session, args: list[bytes]) -> bytes:
     server = session.server
     now_ms = session.keyspace.now_ms
     # As in Redis, the stricter mode and the later end time win.
-    server.pause_writes_only = mode == b"WRITE" and (server.pause_writes_only or server.pause_until_ms <= now_ms)
-    server.pause_until_ms = max(server.pause_until_ms, now_ms + timeout)
+    server.admission.pause_writes_only = mode == b"WRITE" and (
+        server.admission.pause_writes_only or server.admission.pause_until_ms <= now_ms
+    )
+    server.admission.pause_until_ms = max(server.admission.pause_until_ms, now_ms + timeout)
     return OK
 
 
@@ -256,7 +258,7 @@ def client_pause(session: Session, args: list[bytes]) -> bytes:
     "unpause", 2, "Resumes processing commands from paused clients.", "6.2.0", _ADMIN, complexity="O(1)", traits={ALLOW_PAUSED}
 )
 def client_unpause(session: Session, args: list[bytes]) -> bytes:
-    session.server.pause_until_ms = 0
+    session.server.admission.pause_until_ms = 0
     return OK
 
 

@@ -166,7 +166,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     traits={JOINS_BATCH, SELECTS_STORE},
 )
 def select(session: Session, args: list[bytes]) -> bytes | None:
-    stores, name = session.server.stores, args[1]
+    stores, name = session.server.cluster.stores, args[1]
     number = -1
     if stores is None or is_integer(name):
         number = parse_int(name)

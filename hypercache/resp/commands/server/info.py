@@ -34,20 +34,20 @@ def human(size: int) -> str:
 
 
 def _setting(server: ServerContext, name: str) -> str:
-    parameter = server.parameters.all().get(name)
+    parameter = server.config.parameters.all().get(name)
     return "" if parameter is None else parameter.read()
 
 
 def _server(server: ServerContext) -> Mapping[str, str | int | float]:
-    uptime = max(0, server.keyspace.now_ms - server.started_ms) // 1000
+    uptime = max(0, server.keyspace.now_ms - server.process.started_ms) // 1000
     return {
         "redis_version": server.redis_version,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
-        "hypercache_version": server.version,
+        "hypercache_version": server.process.version,
         "hypercache_core": "compiled" if COMPILED else "python",
         "redis_mode": "standalone",
-        "run_id": server.run_id,
+        "run_id": server.process.run_id,
         "tcp_port": next((port for name in ("port", "tls-port") if (port := _setting(server, name)) not in ("", "0")), 0),
         "server_time_usec": server.keyspace.now_ms * 1000,
         "uptime_in_seconds": uptime,
@@ -57,7 +57,7 @@ def _server(server: ServerContext) -> Mapping[str, str | int | float]:
 
 
 def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
-    paused_ms = max(0, server.pause_until_ms - server.keyspace.now_ms)
+    paused_ms = max(0, server.admission.pause_until_ms - server.keyspace.now_ms)
     return {
         "connected_clients": len(server.clients),
         "maxclients": _setting(server, "maxclients"),
@@ -67,7 +67,7 @@ def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
         "total_blocking_keys": 0 if server.waiting is None else server.waiting.key_counts[0],
         "total_blocking_keys_on_nokey": 0 if server.waiting is None else server.waiting.key_counts[1],
         "paused_reason": "client_pause" if paused_ms else "none",
-        "paused_actions": ("write" if server.pause_writes_only else "all") if paused_ms else "none",
+        "paused_actions": ("write" if server.admission.pause_writes_only else "all") if paused_ms else "none",
         "paused_timeout_milliseconds": paused_ms,
         "import_mode": int(server.keyspace.importing),
         "import_source_clients": importer_count(server),
@@ -78,7 +78,7 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
     used = server.keyspace.used_bytes()
     peak = server.keyspace.peak_bytes
     limit = server.keyspace.maxmemory
-    libraries = [] if server.libraries is None else server.libraries.all().values()
+    libraries = [] if server.cluster.libraries is None else server.cluster.libraries.all().values()
     tags = [store.tag_stats() for store in server.keyspace.all_stores()]
     return {
         "used_memory": used,
@@ -119,10 +119,10 @@ _DENIED: Final = {
 
 def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
     stores = list(server.keyspace.all_stores())
-    clients, channels, rates = server.clients, server.channels, server.rates
+    clients, channels, rates = server.clients, server.channels, server.stats.rates
     return {
         "total_connections_received": clients.accepted,
-        "total_commands_processed": server.commands_processed,
+        "total_commands_processed": server.stats.commands_processed,
         "instantaneous_ops_per_sec": round(rates.of("commands")),
         "total_net_input_bytes": clients.bytes_in,
         "total_net_output_bytes": clients.bytes_out,
@@ -143,12 +143,12 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         # Snapshots are written without forking.
         "latest_fork_usec": 0,
         "total_forks": 0,
-        "migrate_cached_sockets": 0 if server.targets is None else len(server.targets),
+        "migrate_cached_sockets": 0 if server.local.targets is None else len(server.local.targets),
         **server.trackers.stats(),
-        **({} if server.fill_leases is None else server.fill_leases.stats()),
-        "total_error_replies": server.error_replies,
+        **({} if server.local.fill_leases is None else server.local.fill_leases.stats()),
+        "total_error_replies": server.stats.error_replies,
         **{f"acl_access_denied_{short}": server.users.denials.counts[reason] for short, reason in _DENIED.items()},
-        "protocol_errors": server.protocol_errors,
+        "protocol_errors": server.stats.protocol_errors,
     }
 
 
@@ -163,7 +163,7 @@ def _command_stats(entry: Command) -> str:
 
 
 def _errorstats(server: ServerContext) -> Mapping[str, str | int | float]:
-    return {f"errorstat_{kind}": f"count={count}" for kind, count in sorted(server.errors.items())}
+    return {f"errorstat_{kind}": f"count={count}" for kind, count in sorted(server.stats.errors.items())}
 
 
 def _latencystats(server: ServerContext) -> Mapping[str, str | int | float]:
@@ -217,22 +217,22 @@ _SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int |
     "latencystats": _latencystats,
     "hotkeys": _hot_keys,
 }
-"""In Redis' order. The node's wiring adds fields and sections (`ServerContext.sections`)."""
+"""In Redis' order. The node's wiring adds fields and sections (`ServerStats.sections`)."""
 
 
 def _section(server: ServerContext, name: str) -> Mapping[str, str | int | float]:
     """Return a section including the fields that other components add."""
-    others = server.sections.get(name)
+    others = server.stats.sections.get(name)
     return {**_SECTIONS[name](server), **({} if others is None else others())}
 
 
 def info_text(session: Session, wanted: set[str]) -> str:
     """Return INFO's text. ``wanted`` has lower-case section names, or ``default``, ``all`` or ``everything`` as in Redis."""
     server = session.server
-    server.settle()
+    server.stats.settle()
     producers: dict[str, Callable[[], Mapping[str, str | int | float]]] = {
         **{name: partial(_section, server, name) for name in _SECTIONS},
-        **{name: produce for name, produce in server.sections.items() if name not in _SECTIONS},
+        **{name: produce for name, produce in server.stats.sections.items() if name not in _SECTIONS},
         # Last, as in Redis.
         "keyspace": partial(_keyspace, session),
     }

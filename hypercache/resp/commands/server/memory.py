@@ -54,7 +54,7 @@ def memory_usage(session: Session, args: list[bytes]) -> bytes:
 
 def _process_memory(session: Session) -> Mapping[str, str | int | float]:
     """Return the process memory fields of INFO, if available."""
-    section = session.server.sections.get("memory")
+    section = session.server.stats.sections.get("memory")
     return {} if section is None else section()
 
 

@@ -63,7 +63,7 @@ def is_standalone(session: Session) -> bool:
     Some libraries have one client for both kinds of server. They name themselves, then try a CLUSTER command, and refuse commands
     across slots if it succeeds.
     """
-    mode = session.server.standalone
+    mode = session.server.config.standalone
     if session.clustered or mode == "never":
         return False
     return mode == "always" or is_stack_exchange(session) or _DETECTS_CLUSTER.fullmatch(session.library_name) is not None

@@ -52,7 +52,7 @@ class Persistence(Protocol):
 
 def _saving(session: Session, *modes: str) -> Persistence:
     """Return the node's persistence. Raises CommandError unless its mode is one of ``modes``."""
-    saving = session.server.saving
+    saving = session.server.local.saving
     if saving is None or saving.mode not in modes:
         mode = "none" if saving is None else saving.mode
         raise CommandError(f'ERR not available with persistence.mode = "{mode}"; it requires {" or ".join(modes)}')
@@ -139,8 +139,8 @@ def bgrewriteaof(session: Session, args: list[bytes]) -> bytes:
 )
 def lastsave(session: Session, args: list[bytes]) -> bytes:
     """Reply with the time of the last snapshot in Unix seconds."""
-    saving = session.server.saving
-    return integer((session.server.started_ms if saving is None else saving.last_save_ms) // 1000)
+    saving = session.server.local.saving
+    return integer((session.server.process.started_ms if saving is None else saving.last_save_ms) // 1000)
 
 
 @_command(
@@ -156,7 +156,7 @@ def shutdown(session: Session, args: list[bytes]) -> bytes:
     options = [arg.upper() for arg in args[1:]]
     if not set(options) <= {b"NOSAVE", b"SAVE", b"NOW", b"FORCE"} or {b"NOSAVE", b"SAVE"} <= set(options):
         raise CommandError(SYNTAX_ERROR)
-    saving = session.server.saving
+    saving = session.server.local.saving
     if saving is None:
         raise CommandError("ERR this node can only be stopped by its host process")
     if b"SAVE" in options:

@@ -68,7 +68,7 @@ def time(session: Session, args: list[bytes]) -> bytes:
 )
 def config_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the settings whose names match any of the patterns."""
-    parameters = session.server.parameters.all()
+    parameters = session.server.config.parameters.all()
     # A name requested literally is echoed in the client's spelling.
     requested = {arg.lower(): arg for arg in args[2:]}
     if len(args) == 3 and args[2].replace(b"-", b"").isalnum():
@@ -101,18 +101,20 @@ def config_set(session: Session, args: list[bytes]) -> bytes | None:
     pairs = list(zip(words[::2], words[1::2], strict=True))
     if any((name.lower(), value.lower()) == (IMPORT_MODE, "yes") for name, value in pairs):
         require_import_level(session.server)
-    session.server.parameters.set_all(pairs)
-    overrides = session.server.overrides
+    session.server.config.parameters.set_all(pairs)
+    overrides = session.server.cluster.overrides
     return confirmed(session, OK) if overrides is not None and overrides.share(words[::2]) else OK
 
 
 @_command("config|resetstat", 2, _ADMIN, "Resets the server's statistics.", since="2.0.0", complexity="O(N) for N commands")
 def config_resetstat(session: Session, args: list[bytes]) -> bytes:
     server = session.server
-    server.settle()
+    server.stats.settle()
     server.table.reset_counters()
-    server.commands_processed = server.error_replies = server.protocol_errors = server.scripting.scripts.evicted = 0
-    server.errors.clear()
+    server.stats.commands_processed = server.stats.error_replies = server.stats.protocol_errors = (
+        server.scripting.scripts.evicted
+    ) = 0
+    server.stats.errors.clear()
     server.users.denials.counts.clear()
     server.clients.reset_counters()
     for store in session.keyspace.all_stores():

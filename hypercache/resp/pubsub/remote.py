@@ -1,0 +1,63 @@
+"""The interface between a node's subscriptions and those of the other nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+
+class RemoteChannels(Protocol):
+    """The subscribers on other nodes (`hypercache.cluster.clients.pubsub`). A name is a kind and a channel or pattern."""
+
+    def count_changed(self, name: tuple[int, bytes], count: int) -> None:
+        """Report the new number of a name's local subscribers."""
+
+    def publish(self, kind: int, channel: bytes, message: bytes) -> int:
+        """Publish a message on the other nodes and return their number of receivers."""
+
+    def after_delivery(self, next_link: object, done: Callable[[], None]) -> None:
+        """Call ``done``, possibly at once, when the published messages have arrived, except those on ``next_link``."""
+
+    def has_subscribers(self, kind: int, channel: bytes) -> bool:
+        """Return True if a channel has remote subscribers. `Channels.forget` must be called when the result changes."""
+
+    def count(self, name: tuple[int, bytes]) -> int:
+        """Return the number of a name's remote subscribers."""
+
+    def names(self) -> Iterable[tuple[int, bytes]]:
+        """Return the names that have remote subscribers, possibly with repetitions."""
+
+    def notify_node(self, link: Any, store: str, key: bytes, kind: str, found: str) -> None:
+        """Tell the node on a link, whose clients wait for a value of type ``kind``, that the key has one of type ``found``."""
+
+
+class NoRemoteChannels:
+    """The `RemoteChannels` of an engine without a cluster."""
+
+    def count_changed(self, name: tuple[int, bytes], count: int) -> None:
+        """Do nothing."""
+
+    def publish(self, kind: int, channel: bytes, message: bytes) -> int:
+        """Return 0."""
+        return 0
+
+    def after_delivery(self, next_link: object, done: Callable[[], None]) -> None:
+        """Call ``done`` at once."""
+        done()
+
+    def has_subscribers(self, kind: int, channel: bytes) -> bool:
+        """Return False."""
+        return False
+
+    def count(self, name: tuple[int, bytes]) -> int:
+        """Return 0."""
+        return 0
+
+    def names(self) -> Iterable[tuple[int, bytes]]:
+        """Return no names."""
+        return ()
+
+    def notify_node(self, link: Any, store: str, key: bytes, kind: str, found: str) -> None:
+        """Do nothing."""

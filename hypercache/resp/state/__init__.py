@@ -1,0 +1,1 @@
+"""The groups of attributes of `hypercache.resp.context.ServerContext`."""

@@ -1,0 +1,45 @@
+"""The temporary conditions under which a node delays or refuses commands."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.resp.lua.busy_primaries import BusyPrimaries
+
+if TYPE_CHECKING:
+    from hypercache.resp.context import ServerContext
+
+
+class CommandAdmission:
+    """CLIENT PAUSE, refused writes and busy primaries. A change takes effect in both engines at once."""
+
+    def __init__(self, server: ServerContext) -> None:
+        self._server = server
+        self._pause_until_ms = 0
+        self._write_refusal = ""
+        self.pause_writes_only = False  # whether CLIENT PAUSE affects only writes
+        self.refuses_writes = False  # whether `write_refusal` is set; saves each write the call of a property
+        self.busy_primaries = BusyPrimaries(server)
+
+    @property
+    def pause_until_ms(self) -> int:
+        """End of the CLIENT PAUSE in Unix milliseconds; 0 if not paused."""
+        return self._pause_until_ms
+
+    @pause_until_ms.setter
+    def pause_until_ms(self, pause_until_ms: int) -> None:
+        if bool(pause_until_ms) != bool(self._pause_until_ms):
+            self._server.keyspace.keep_expired(kept=bool(pause_until_ms))
+        self._pause_until_ms = pause_until_ms
+        self._server.choose_engine()
+
+    @property
+    def write_refusal(self) -> str:
+        """The error text for all local writes; empty if writes are allowed."""
+        return self._write_refusal
+
+    @write_refusal.setter
+    def write_refusal(self, write_refusal: str) -> None:
+        if write_refusal != self._write_refusal:
+            self._write_refusal, self.refuses_writes = write_refusal, bool(write_refusal)
+            self._server.choose_engine()

@@ -1,0 +1,30 @@
+"""How commands reach the rest of the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from hypercache.resp.commands.cluster.near_get import NearReads
+from hypercache.resp.commands.cluster.wait import WaitService
+from hypercache.resp.contracts import Barrier, ClusterMembers, ClusterReports, Libraries, NamedStores, Overrides, ReplyFence
+from hypercache.resp.topology import Topology
+
+
+class ClusterServices(msgspec.Struct, kw_only=True):
+    """The cluster as seen by commands. A node has all services, a proxy some, and an engine without a cluster none."""
+
+    feature_level: Callable[[], int]  # returns the cluster's level, as far as this member knows
+    stores: NamedStores | None = None
+    members: ClusterMembers | None = None
+    barrier: Barrier | None = None
+    overrides: Overrides | None = None  # if None, all parameters are local
+    reports: ClusterReports | None = None
+
+    # A proxy has no keys and represents the whole cluster, so it lacks these.
+    topology: Topology | None = None  # slot ownership
+    libraries: Libraries | None = None
+    reply_fence: ReplyFence | None = None
+    copies: WaitService | None = None  # serves WAIT
+    near: NearReads | None = None  # sends invalidations to near caches
