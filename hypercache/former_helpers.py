@@ -57,7 +57,6 @@ TOLD: Final = frozenset(name for name, spec in _SPECS if spec.advertised)
 _COMMANDS: Final = [each for entry in built_in_commands().commands.values() for each in (entry, *entry.subcommands.values())]
 SYNTAX: Final = {entry.name: entry.syntax for entry in _COMMANDS if entry.syntax}
 TIPS: Final = {entry.name: tuple(tips_of(entry)) for entry in _COMMANDS if entry.tips}
-EVERYWHERE: Final = {entry.name for entry in _COMMANDS if entry.everywhere}
 ALLOWED: Final = frozenset(entry.name for entry in _COMMANDS if traits.ALLOW_SUBSCRIBED in entry.traits)
 AT_PRIMARY: Final = frozenset(entry.name for entry in _COMMANDS if traits.JOINS_BATCH in entry.traits)
 MAY_REPLICATE: Final = frozenset(entry.name for entry in _COMMANDS if traits.COUNTS_AS_WRITE in entry.traits)

@@ -58,9 +58,24 @@ def _default_backfill_progress(module: ModuleType) -> None:
     module.Backfill.__init__ = initialize
 
 
+def _add_everywhere(module: ModuleType) -> None:
+    """``EVERYWHERE`` had the name of each declared command with `Command.everywhere`, including those of plug-ins."""
+    current = module.command
+    names: set[str] = set()
+
+    @wraps(current)
+    def command(name: str, *arguments: Any, **named: Any) -> Any:
+        if named.get("flushes") or named.get("shares"):
+            names.add(name)
+        return current(name, *arguments, **named)
+
+    vars(module).update(command=command, EVERYWHERE=names)
+
+
 ADAPTERS: Final = {
     "replication.stream.feed": _add_holds,
     "replication.stream.replicator": _accept_make_feed,
+    "resp.table": _add_everywhere,
     "storage_tier.write_behind.backfill": _default_backfill_progress,
 }
 """By module, the function that adapts it when it has been loaded."""

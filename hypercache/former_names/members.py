@@ -264,7 +264,7 @@ RENAMED: Final = {
     "resp.metadata.syntax": {"SYNTAX": "former_helpers:SYNTAX"},
     "resp.metadata.tips": {"TIPS": "former_helpers:TIPS"},
     "resp.placement": {
-        "EVERYWHERE": "former_helpers:EVERYWHERE",
+        "EVERYWHERE": "resp.table:EVERYWHERE",
         "are_whole": "has_complete_key_groups",
         "key_places": "key_positions",
         "key_range": "key_positions",
@@ -274,7 +274,7 @@ RENAMED: Final = {
     "resp.pubsub.tracking": {"Reads": "TrackingTable"},
     "resp.reply_scanner": {"whole_replies": "split_all_replies"},
     "resp.stats.slowlog_monitor": {"Observed": "CommandMonitor", "without_secrets": "redact_secrets"},
-    "resp.table": {"EVERYWHERE": "former_helpers:EVERYWHERE", "TOO_NEW": "former_helpers:TOO_NEW"},
+    "resp.table": {"TOO_NEW": "former_helpers:TOO_NEW"},
     "resp.topology": {"Alone": "StandaloneTopology", "shown_id": "format_node_id"},
     "ring": {"NOBODY": "ring.view:NO_NODE"},
     "ring.table": {"Places": "SlotPositions", "places_of": "positions_of"},
