@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import TYPE_CHECKING
-from unittest.mock import MagicMock
 
 import pytest
 
@@ -176,9 +174,8 @@ def test_blocked_client_is_released_when_it_loses_its_database() -> None:
     connection = cluster.node(1).client(replies.append)
     connection.ask(b"AUTH", b"u", b"x")
     connection.ask(b"BLPOP", b"k", b"0")
-    client = SimpleNamespace(session=connection._session, refresh_session=lambda: None)
-    server.clients = MagicMock(__iter__=lambda _: iter([client]), get=lambda _: None)
     server.users.take({"u": b"on nopass ~* +@all db=1"})
+    cluster.until(lambda: len(replies) == 2)
     assert str(replies[-1]) == "NOPERM No permissions to access database"
 
 
