@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.stamps import joined
 from hypercache.config.sections import Settings, secret_names, setting_specs
-from hypercache.errors import ConfigurationError
+from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.net.tls.context import ServerContext
 from hypercache.persistence.directory_probe import _stored
 from hypercache.persistence.disk import _FULL
@@ -18,6 +18,7 @@ from hypercache.persistence.stores.records import StoreReader
 from hypercache.resp import built_in_commands
 from hypercache.resp.metadata import traits
 from hypercache.resp.metadata.tips import tips_of
+from hypercache.resp.reply_scanner import split_replies
 from hypercache.roles.process.fd_limits import clients_that_fit
 from hypercache.roles.wiring.client_port import hold_script_changes, script_environment
 from hypercache.roles.wiring.consensus import RaftWiring, control_plane_on_disk
@@ -134,3 +135,12 @@ class ConsensusWiring(RaftWiring):
         make = partial(control_plane_on_disk, settings, identity, data=sharding, reactor=reactor, rng=rng, **callbacks)
         super().__init__(settings, sharding, policies, resolvers, reactor=reactor, rng=rng, wall=time.time, make_control=make)
         self.observers.subscribe(observed)
+
+
+def are_replies(data: bytes, count: int) -> bool:
+    """Return True if the data is exactly ``count`` replies."""
+    try:
+        split_replies(data, count)
+    except MalformedMessageError:
+        return False
+    return True

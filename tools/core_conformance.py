@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from hypercache.net.streams.fragments import Fragmenter
     from hypercache.net.tls.transport import CompiledTLSTransport
     from hypercache.persistence.stores.fsync_guard import LogGuard
-    from hypercache.proxy.batches import Batches
     from hypercache.proxy.forwarding import ProxyForwarding
+    from hypercache.proxy.reads import ProxyReads
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.raft_stores.stores import RefusingLog
@@ -131,7 +131,7 @@ if TYPE_CHECKING:
     router: list[contracts.RouterLike[Store, Session, Command]] = [cast("Router", ...), cast("ProxyRouter", ...)]
     forwarding: list[contracts.ForwardingLike[Session]] = [cast("Forwarding", ...), cast("ProxyForwarding", ...)]
     bundles: list[contracts.BundlesLike[Session, Command, Message]] = [cast("Bundles", ...)]
-    read_batches: list[contracts.ReadBatchesLike[Store, Session, Command]] = [cast("Batches", ...)]
+    read_batches: list[contracts.ReadBatchesLike[Store, Session, Command]] = [cast("ProxyReads", ...)]
     command_reply: list[contracts.CommandReplyLike] = [cast("CommandReply", ...)]
     message: list[contracts.MessageLike] = [cast("Message", ...)]
     field: list[contracts.FieldLike] = [cast("Number", ...), cast("Fixed", ...)]

@@ -119,14 +119,12 @@ ATTRIBUTES: Final = {
     "persistence.stores.synced_epochs": {"SyncedEpochs": {"levels_of": "epochs_of"}},
     "plugin_loader.stopwatch": {"Stopwatch": {"figures": "stats"}},
     "proxy.any_node": {"AnyNode": {"ask": "request"}},
-    "proxy.batches": {"GetBatch": {"answered": "deliver", "pieces": "tasks"}, "ProxyBatch": {"answered": "deliver"}},
     "proxy.circuit_breaker": {"CircuitBreakers": {"figures": "stats", "troubles": "failing_nodes"}},
     "proxy.filtering.filtering": {"Filtering": {"figures": "stats"}},
     "proxy.filtering.push": {"FilterPusher": {"poke": "schedule_push", "take": "on_update"}},
     "proxy.filtering.view": {"FilterView": {"figures": "stats", "take": "on_update"}},
     "proxy.forwarding": {
         "ProxyForwarding": {
-            "send_parcel": "send_forwarded_batch",
             "take": "handle_response",
             "troubles": "failing_nodes",
             "way_to": "usable_link",
@@ -441,12 +439,10 @@ ATTRIBUTES: Final = {
             "room": "reply_budget",
         }
     },
-    "routing.forwarded_batches": {"ForwardedBatch": {"answered": "deliver", "pieces": "tasks", "places": "indexes"}},
     "routing.forwarding": {
         "CommandTask": {"answer": "reply", "answer_by": "reply_merged", "place": "index"},
         "Forwarding": {
             "keeps": "retains_values",
-            "send_parcel": "send_forwarded_batch",
             "take": "handle_response",
             "troubles": "failing_nodes",
             "way_to": "usable_link",

@@ -34,10 +34,8 @@ PARAMETERS: Final = {
     "persistence.raft.records": {"BadRecord.__init__": {"sound": "checksum_ok"}},
     "persistence.raft.snapshot_writer": {"chunked": {"pieces": "chunks"}},
     "persistence.stores.saver": {"Saver.has_outgrown": {"least_bytes": "min_bytes"}, "Saver.save": {"told": "done"}},
-    "proxy.batches": {"GetBatch.answered": {"answer": "response"}, "ProxyBatch.answered": {"answer": "response"}},
     "proxy.circuit_breaker": {"CircuitBreakers.__init__": {"patience": "probe_timeout"}},
     "proxy.forwarding": {
-        "ProxyForwarding.send_parcel": {"parcel": "forwarded_batch"},
         "ProxyForwarding.take": {"answer": "response", "pieces": "tasks"},
     },
     "proxy.near_cache.invalidator": {
@@ -126,10 +124,8 @@ PARAMETERS: Final = {
     },
     "routing.command_handler": {"CommandHandler.done_with": {"desk": "runner"}},
     "routing.flush": {"OwnSlotsFlush.__init__": {"is_crowded": "is_backlogged"}},
-    "routing.forwarded_batches": {"ForwardedBatch.answered": {"answer": "response"}},
     "routing.forwarding": {
         "Forwarding.__init__": {"has_copies": "is_replica"},
-        "Forwarding.send_parcel": {"parcel": "forwarded_batch"},
         "Forwarding.take": {"answer": "response", "pieces": "tasks"},
     },
     "storage_tier.backends.checksums": {

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.proxy.circuit_breaker import CircuitBreakers
     from hypercache.resp.session import Session
-    from hypercache.routing.forwarded_batches import ForwardedBatch
     from hypercache.wire import Message
 
 _OPEN = "CLUSTERDOWN node {node}, which serves this key, does not answer; it is tried again shortly"
@@ -57,17 +56,7 @@ class ProxyForwarding(Forwarding):
         if self._breakers.allows(node):
             super().send(node, session, tasks, flags)
         else:
-            refuse(tasks, self._open_error(node, session))
-
-    def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
-        """Forward a batch, unless the node's breaker is open (`Forwarding.send_forwarded_batch`)."""
-        if self._breakers.allows(node):
-            super().send_forwarded_batch(node, forwarded_batch)
-        else:
-            refuse(forwarded_batch.tasks(), self._open_error(node, forwarded_batch.session))
-
-    def _open_error(self, node: int, session: Session) -> str:
-        return NO_PRIMARY if self._is_unsharded(session.store) else _OPEN.format(node=node)
+            refuse(tasks, NO_PRIMARY if self._is_unsharded(session.store) else _OPEN.format(node=node))
 
     def usable_link(self, node: int) -> PeerLink | None:
         """Return the link to a node, unless its breaker is open (`Forwarding.usable_link`)."""

@@ -9,6 +9,7 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import MalformedMessageError
+from hypercache.levels import ASYNC
 from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.proxy.filtering.view import FilterView
 from hypercache.proxy.near_cache.cache import NearCache, NearReply
@@ -134,7 +135,11 @@ class ProxyReads:
         self._get = get
         self._send_hedge = send_hedge  # sends a hedged request to another replica
         self._lanes: dict[tuple[str, int], _Lane] = {}
-        self._waiting = 0
+        # Like `_lanes`, for the GETs that the compiled core has sent (`hypercache/core/engine/forwarding.pxi`).
+        self._core_lanes: dict[tuple[str, int], dict[bytes, Any]] = {}
+        # Without other work per read, batches join as a whole (`join_all`).
+        self._joins_each = options.coalesce and not options.is_forward_only
+        self.waiting = 0  # coalesced GETs that are waiting now
         # Heap of flights by the time at which they are hedged.
         self._due: list[tuple[float, int, InFlightRead]] = []
         self._timer: Any = None
@@ -181,7 +186,7 @@ class ProxyReads:
             lane = self._lanes[name, session.resp] = _Lane(name)
         flight = lane.flights.get(key)
         if flight is not None:
-            if options.coalesce and flight.number > session.seen:
+            if self._joins_each and flight.number > session.seen:
                 self._join(flight, task)
                 return None
             # The flight is about to be replaced, so a write could no longer invalidate it.
@@ -229,12 +234,45 @@ class ProxyReads:
         return CommandTask(task.entry, task.request, flight, _FIRST)
 
     def _join(self, flight: InFlightRead, task: CommandTask) -> None:
-        if self._waiting >= FORWARDS_MAX_COUNT:
+        if self.joins(1):
+            flight.waiting.append(task)
+        else:
             task.refuse(BUSY)
-            return
-        self._waiting += 1
-        self.joined += 1
-        flight.waiting.append(task)
+
+    def join_all(self, session: Session, tasks: Sequence[CommandTask]) -> bool:
+        """Coalesce GETs with those in flight. Return False, with no effect, unless all of them can join.
+
+        If one GET must be sent anyway, adding the others to its message is cheaper than making them wait.
+        """
+        lane = self._lanes.get((session.store.name, session.resp))
+        if lane is None:
+            return False
+        flights = []
+        for task in tasks:
+            flight = lane.flights.get(task.request[1])
+            # A retried GET could join its own flight.
+            if flight is None or flight.number <= session.seen or task.attempts:
+                return False
+            flights.append(flight)
+        if not self.joins(len(tasks)):
+            return False
+        for flight, task in zip(flights, tasks, strict=True):
+            flight.waiting.append(task)
+        return True
+
+    def joins(self, count: int) -> bool:
+        """Account for ``count`` coalesced GETs. Return False if too many are waiting."""
+        if self.waiting + count > FORWARDS_MAX_COUNT:
+            return False
+        self.waiting += count
+        self.joined += count
+        return True
+
+    def lane_for(self, store: Any, resp: int) -> dict[bytes, Any] | None:
+        """Return the compiled core's index of in-flight GETs by key, or None if coalescing does not apply."""
+        if not self.options.coalesce or store.level != ASYNC:
+            return None
+        return self._core_lanes.setdefault((store.name, resp), {})
 
     def mark_retried(self, flight: InFlightRead) -> None:
         """Mark a flight as retried: its node and start time are no longer known."""
@@ -262,7 +300,7 @@ class ProxyReads:
         if flight.lane.flights.get(flight.key) is flight:
             del flight.lane.flights[flight.key]
         waiting = flight.waiting
-        self._waiting -= len(waiting) - 1
+        self.waiting -= len(waiting) - 1
         for task in waiting:
             task.reply(reply)
 
@@ -292,6 +330,9 @@ class ProxyReads:
                     flight = lane.flights.pop(key, None)
                     if flight is not None:
                         flight.source = None
+            if core_lane := self._core_lanes.get((store, resp)):
+                for key in keys:
+                    core_lane.pop(key, None)
         if near is not None:
             near.wrote(store, keys)
         if recent is not None:
@@ -304,6 +345,9 @@ class ProxyReads:
                 for flight in lane.flights.values():
                     flight.source = None
                 lane.flights.clear()
+        for (name, _), core_lane in self._core_lanes.items():
+            if store is None or name == store:
+                core_lane.clear()
         if self.options.near is not None:
             self.options.near.flushed(store)
 

@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
-from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
 from hypercache.resp.execution.batch import parse_batch
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.metadata.traits import IS_BATCH, SELECTS_STORE
 from hypercache.resp.placement import cross_slot_error, key_positions, may_split, only_slot
-from hypercache.resp.session import REPLY_ON, Session
+from hypercache.resp.session import Session
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 from hypercache.routing.pending_batch import PendingBatch
@@ -35,6 +34,8 @@ if TYPE_CHECKING:
     from hypercache.routing.router import Ring
 
 _NO_COPY: Final = "CLUSTERDOWN the hedged read failed"
+_JOINABLE_MAX_COUNT: Final = 8
+"""Indexing the GETs of a longer pipeline costs as much as answering them on a node."""
 
 
 class ProxyRouter(Router):
@@ -84,15 +85,15 @@ class ProxyRouter(Router):
         self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
         self._any_node = any_node
         self._get = get
-        # The batch fast path; None if reads need more than plain forwarding.
-        self.batches = Batches(self.forwarding, get, coalesce=options.coalesce) if options.is_forward_only else None
-        self.forward_queue = Bundles(self.forwarding, clock, timeout, self.batches).queue
+        self._is_forward_only = options.is_forward_only
         self._token = _ChangeToken()
         self.reads = ProxyReads(options, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
+        # The compiled core forwards GETs only if it is given the reads.
+        self.forward_queue = Bundles(self.forwarding, clock, timeout, self.reads if self._is_forward_only else None).queue
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
-    ) -> list[bytes] | bytes | None:
+    ) -> list[bytes] | None:
         """Forward commands to the owners of their keys (`hypercache.resp.contracts.Router`)."""
         store: Any = session.store
         if store.level == RAFT:
@@ -103,16 +104,19 @@ class ProxyRouter(Router):
         flushed = "all" if IS_BATCH in entries[0].traits and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
         emptied = None if flushed == "all" else store.name
 
-        def on_reply(replies: list[bytes] | bytes) -> None:
+        def on_reply(replies: list[bytes]) -> None:
             if flushed:
-                self._flushes(emptied)
-            session.seen = self._last_read_number()
+                self.reads.flushes(emptied)
+            session.seen = self.reads.number
             done(replies)
 
         pending = PendingBatch(len(entries), call, on_reply, self._clock.seconds() + self._timeout)
-        replies = self._spread_out(session, entries, requests, pending)
+        if session.tracking is None and not session.import_source and self.reads.serve_near(session, entries, requests, pending):
+            replies = pending.settle()
+        else:
+            replies = self._spread_out(session, entries, requests, pending)
         if replies is not None:
-            session.seen = self._last_read_number()
+            session.seen = self.reads.number
         return replies
 
     @property
@@ -130,17 +134,6 @@ class ProxyRouter(Router):
     def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Forward a command to any cache node."""
         self._any_node.request(session, entry, request, done)
-
-    def _route_single_key(
-        self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
-    ) -> bool:
-        """Forward a batch of single-key commands. Return False, with no effect, if the batch does not qualify."""
-        if session.trace is not None or session.reply_mode != REPLY_ON or session.tracking is not None or session.import_source:
-            return False
-        store: Any = session.store
-        if self.batches is None:
-            return self.reads.serve_near(session, entries, requests, pending)
-        return self.batches.run(session, entries, requests, pending, self.primaries(store))
 
     def set_replicas(self, replicas: int) -> None:
         """Adopt the cluster's default number of replicas per slot."""
@@ -162,15 +155,21 @@ class ProxyRouter(Router):
             return
         view, count = self.view.of(store.name), self.count_of(store)
         is_async = store.level == ASYNC
-        written = written_keys(tasks) if is_async else set()
         # Tracking clients must read from the primary, which sends the invalidations. Importers see other keys than the rest.
-        served = is_async and self.batches is None and session.tracking is None and not session.import_source
+        served = is_async and session.tracking is None and not session.import_source
         if view.unsharded:
             if not primaries[0]:
                 refuse(tasks, NO_PRIMARY)
                 return
             # A write without a fixed key may change keys that it does not name.
             served = served and all(each.entry.only_key or "write" not in each.entry.flags for each in tasks)
+        if served and self._is_forward_only:
+            # As in the compiled core: a batch joins reads in flight as a whole, and only a short batch of GETs can be joined.
+            served = self.reads.options.coalesce and session.trace is None and all(each.entry is self._get for each in tasks)
+            if served and self.reads.join_all(session, tasks):
+                return
+            served = served and len(tasks) <= _JOINABLE_MAX_COUNT
+        written = written_keys(tasks) if served else set()
         to_primaries: dict[int, list[CommandTask]] = {}
         to_replicas: dict[int, list[CommandTask]] = {}
         for task in tasks:
@@ -209,31 +208,13 @@ class ProxyRouter(Router):
         """Invalidate written keys after a node has answered, or the outcome has become unknown."""
         store: Any = session.store
         if store.level == ASYNC:
-            self._writes(store.name, written)
+            self.reads.writes(store.name, written)
             if self.reads.options.filters is not None:
                 self.reads.options.filters.wrote(store.name, written)
 
-    def _writes(self, store: str, keys: Iterable[bytes]) -> None:
-        if self.batches is not None:
-            self.batches.writes(store, keys)
-        else:
-            self.reads.writes(store, keys)
-
-    def _flushes(self, store: str | None) -> None:
-        if self.batches is not None:
-            self.batches.flushes(store)
-        else:
-            self.reads.flushes(store)
-
-    def _last_read_number(self) -> int:
-        return self.reads.number if self.batches is None else self.batches.number
-
     def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
-        stats = self.reads.stats()
-        if self.batches is not None:
-            stats["reads_joined"] += self.batches.joined
-        return stats
+        return self.reads.stats()
 
     def _primary_of(self, store: Any, slot: int) -> int:
         return self.primaries(store)[slot]

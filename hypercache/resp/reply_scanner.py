@@ -51,17 +51,6 @@ def reply_end(data: bytes, pos: int) -> int:
     return pos
 
 
-def are_replies(data: bytes, count: int) -> bool:
-    """Return True if the data is exactly ``count`` replies."""
-    if (len(data) == len(OK) * count and data == OK * count) or _short_strings(data, count) is not None:
-        return True
-    try:
-        split_replies(data, count)
-    except MalformedMessageError:
-        return False
-    return True
-
-
 def _short_strings(data: bytes, count: int) -> Iterator[tuple[bytes, bytes]] | None:
     """Fast path: return header-value pairs if all replies are short bulk strings without line breaks, otherwise None."""
     if len(data) > count * _HEADS_COUNT:

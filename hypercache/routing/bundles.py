@@ -37,7 +37,7 @@ class Bundles:
 
     Args:
         timeout: the timeout of a command, in seconds.
-        reads: a proxy's in-flight reads (`hypercache.proxy.batches.Batches`); None on a node.
+        reads: the reads in flight that GETs may join; None on a node.
 
     Attributes:
         queue: the compiled queue of commands to forward; None without the compiled core.

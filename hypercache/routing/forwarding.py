@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
-    from hypercache.routing.forwarded_batches import ForwardedBatch
     from hypercache.wire import Message
 
 _log = Logger()
@@ -219,32 +218,6 @@ class Forwarding:
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):
             self.schedule_retry(session, tasks)
-        else:
-            self.count(count, size)
-            self.sent += count
-
-    def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
-        """Have a node run a batch of untraced commands. Each gets a reply, now or later."""
-        session, count = forwarded_batch.session, len(forwarded_batch.indexes)
-        commands = forwarded_batch.commands()
-        size = len(commands)
-        link = self._link_to(node)
-        waits = session.server.channels.is_unconfirmed and any(task.entry.may_publish for task in forwarded_batch.tasks())
-        if link is None or waits or self.is_full(count, size) or self.retains_values(session, count, size):
-            self.send(node, session, forwarded_batch.tasks())
-            return
-
-        def on_response(number: int, response: Message | RequestError) -> None:
-            self.count(-count, -size)
-            if forwarded_batch.deliver(response):
-                self.answered += count
-            else:
-                self.handle_response(node, session, forwarded_batch.tasks(), response)
-
-        try:
-            link.ask(wire.Command(session.resp, 0, session.store.name, commands), on_response, timeout=self._timeout)
-        except (MessageTooLargeError, BusyError, LinkLostError):
-            self.send(node, session, forwarded_batch.tasks())
         else:
             self.count(count, size)
             self.sent += count

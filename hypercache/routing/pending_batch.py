@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
     Call = Callable[[Command, list[bytes]], bytes]
-    Done = Callable[[list[bytes] | bytes], None]
+    Done = Callable[[list[bytes]], None]
 
 
 class PendingBatch:
@@ -27,7 +27,7 @@ class PendingBatch:
     __slots__ = ("_done", "_missing", "_replies", "_settled", "call", "count", "deadline")
 
     def __init__(self, count: int, call: Call, done: Done, deadline: float) -> None:
-        self._replies: list[bytes] | bytes = [b""] * count
+        self._replies: list[bytes] = [b""] * count
         self._missing = self.count = count
         self._done = done
         self._settled = False
@@ -36,7 +36,7 @@ class PendingBatch:
 
     def put(self, index: int, reply: bytes) -> None:
         """Store one reply."""
-        self._replies[index] = reply  # type: ignore[index]
+        self._replies[index] = reply
         self._missing -= 1
         if not self._missing and self._settled:
             self._done(self._replies)
@@ -45,19 +45,12 @@ class PendingBatch:
         """Store several replies."""
         collected = self._replies
         for index, reply in zip(indexes, replies, strict=True):
-            collected[index] = reply  # type: ignore[index]
+            collected[index] = reply
         self._missing -= len(indexes)
         if not self._missing and self._settled:
             self._done(collected)
 
-    def put_all(self, replies: bytes) -> None:
-        """Store all replies, concatenated. None of them is an error."""
-        self._replies = replies
-        self._missing = 0
-        if self._settled:
-            self._done(replies)
-
-    def settle(self) -> list[bytes] | bytes | None:
+    def settle(self) -> list[bytes] | None:
         """Return the replies if all have arrived. Otherwise return None; they then go to ``done``."""
         self._settled = True
         return None if self._missing else self._replies
@@ -67,9 +60,8 @@ def _never_local(entry: Command, request: list[bytes]) -> bytes:
     raise AssertionError(f"{entry.name} is for other nodes")
 
 
-def collect_replies(count: int, done: Callable[[list[bytes]], None], deadline: float, call: Call = _never_local) -> PendingBatch:
+def collect_replies(count: int, done: Done, deadline: float, call: Call = _never_local) -> PendingBatch:
     """Return a reply sink that calls ``done`` when it has ``count`` replies, even if they are all available immediately."""
-    # Only `put_all` passes concatenated replies, and tasks do not use it.
-    pending = PendingBatch(count, call, cast("Done", done), deadline)
+    pending = PendingBatch(count, call, done, deadline)
     pending.settle()
     return pending

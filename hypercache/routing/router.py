@@ -33,7 +33,6 @@ from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
 from hypercache.ring import NO_NODE
 from hypercache.routing.bundles import Bundles
-from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
 from hypercache.routing.pending_batch import PendingBatch, collect_replies
 from hypercache.routing.retry_queue import RetryQueue
@@ -223,7 +222,7 @@ class Router:
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
-    ) -> list[bytes] | bytes | None:
+    ) -> list[bytes] | None:
         """Run commands on the nodes that serve their keys (`hypercache.resp.contracts.Router`)."""
         store: Any = session.store
         owned = self.owned(store)
@@ -240,11 +239,11 @@ class Router:
         pending: PendingBatch,
         *,
         alone: bool = False,
-    ) -> list[bytes] | bytes | None:
+    ) -> list[bytes] | None:
         """Route commands to the nodes that serve their keys. ``alone`` means that this node serves all slots."""
         if not alone and entries[0].everywhere and (entries[0].flushes == "all" or not self._uses_one_primary(session)):
             self.scatter_gather.run(session, CommandTask(entries[0], requests[0], pending, 0))
-        elif not self._route_single_key(session, entries, requests, pending):
+        else:
             pairs = enumerate(zip(entries, requests, strict=True))
             self._dispatch(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
         return pending.settle()
@@ -279,24 +278,8 @@ class Router:
         store: Any = session.store
         return self._uses_one_primary(session) and not self.primaries(store)[0] and not self._awaits_leader(session)
 
-    def _route_single_key(
-        self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
-    ) -> bool:
-        """Route a batch of single-key commands on the fast path. Return False, having done nothing, if it does not qualify."""
-        primaries = self.fast_path_primaries(session) if session.store.source is None else ()
-        nodes = spread(entries, requests, primaries) if primaries else None
-        if nodes is None:
-            return False
-        here = nodes.pop(self._ring.view.own_id, None)
-        for node, indexes in nodes.items():
-            self.forwarding.send_forwarded_batch(node, ForwardedBatch(session, entries, requests, pending, indexes))
-        if here is not None:
-            call = pending.call
-            pending.put_some(here, [call(entries[index], requests[index]) for index in here])
-        return True
-
     def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
-        """Return the primary of each slot if the client's single-key commands need no special handling; otherwise ``()``."""
+        """Return the primary of each slot if the compiled core may forward the client's commands; otherwise ``()``."""
         store: Any = session.store
         if store.level != ASYNC or store.guard is not None:
             return ()

@@ -45,7 +45,6 @@ class Engine(Executor):
         "_parser",
         "_protocol_error",
         "_read_bytes",
-        "_relays",
         "_replies_max",
         "_set",
         "_unread",
@@ -71,8 +70,6 @@ class Engine(Executor):
         # The batch at the head of the stalled requests whose replies are pending.
         self._awaited: PendingBatch | None = None
         self._replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
-        router = session.server.router
-        self._relays = router is not None and router.relays
         # Whether `feed` and `run` may return large replies as a list of chunks, which avoids a copy.
         self.returns_chunks = False
         # Whether the current replies include a large one.
@@ -247,10 +244,7 @@ class Engine(Executor):
     def _begin(self, requests: list[list[bytes]], replies: list[bytes]) -> None:
         if self._sampler is not None:
             self._due = self._sampler.due(len(requests))
-        session = self._session
-        may_batch = session.transaction is None and (session.store.log is not None or self._relays) and self._may_do_all
-        if not (may_batch and self._submit_uniform(requests, replies)):
-            self._run(requests, replies)
+        self._run(requests, replies)
 
     def _run(self, requests: list[list[bytes]], replies: list[bytes]) -> None:
         """Run requests until all are done, one stalls, or one closes the connection."""
@@ -423,43 +417,6 @@ class Engine(Executor):
         if replies is None:
             return False
         run.outcome, run.answered = replies, True
-        return True
-
-    def _submit_uniform(self, requests: list[list[bytes]], replies: list[bytes]) -> bool:
-        """Fast path for a read of only plain SETs or only GETs to forward, which halves their cost. Return False otherwise."""
-        session = self._session
-        store = session.store
-        log = store.log
-        if self._due or session.trace is not None or session.server.halts or session.tracking is not None or session.holds:
-            return False
-        if session.server.monitor.is_observed:
-            return False
-        name, size = requests[0][0], len(requests[0])
-        if size == 3 and name in _SETS:
-            entry = self._set
-        elif size == 2 and name in _GETS and log is None:
-            entry = self._get
-        else:
-            return False
-        for request in requests:
-            if request[0] != name or len(request) != size:
-                return False
-        count = len(requests)
-        if log is None:
-            if together(requests, self._read_bytes) < count:
-                return False
-            self.stalled_requests = requests
-            if self._send([entry] * count):
-                self._settle(replies)
-        else:
-            if store.maxmemory or session.keyspace.maxmemory:
-                return False
-            if any(log.refuses(entry, request) is not None for request in requests):
-                return False
-            self.stalled_requests = requests
-            run = self._awaited = self._new_batch([entry] * count, log, writes=True)
-            log.write(logged_protocol(session), requests, partial(self._on_replies, run))
-        entry.calls += count
         return True
 
     def _new_batch(self, entries: list[Command], log: StoreLog | None, *, writes: bool) -> PendingBatch:
