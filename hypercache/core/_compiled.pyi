@@ -58,6 +58,7 @@ class Table:
     direct: bool
     guarded: bool
     readable: bool
+    notifies: bool
     backed: bool
     importing: bool
     source_needs: int

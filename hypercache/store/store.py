@@ -298,6 +298,8 @@ class Store:
         is_immediate = self._expires_alone and self._guard is None and self._pressure is None and not table.backed
         table.direct = simple_reads and simple_writes and is_immediate
         table.readable = simple_reads and not simple_writes and is_immediate
+        # Python runs the commands, to publish their events, but the core still forwards those for other nodes.
+        table.notifies = self._events is not None and not table.logged and source is None and is_immediate
         table.guarded = simple_reads and simple_writes and self._guard is not None and (source is not None or not table.backed)
 
     @property

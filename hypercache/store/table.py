@@ -146,7 +146,7 @@ class Table:
         self.invalidated: dict[bytes, int] | None = None
         self.owned: Sequence[int] | None = None
         self.tombstones: Any = None
-        self.alone = self.direct = self.guarded = self.logged = self.readable = self.backed = self.importing = False
+        self.alone = self.direct = self.guarded = self.logged = self.readable = self.notifies = self.backed = self.importing = False
         self.source_needs = self.refresh_window_ms = 0
         self.origin: Any = None
         self.pinned: dict[bytes, int] | None = None

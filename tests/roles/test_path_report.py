@@ -129,6 +129,13 @@ async def test_report_follows_changes_at_run_time(start):
 
 
 @pytest_twisted.ensureDeferred
+async def test_keyspace_notifications_leave_forwarding_compiled(start):
+    node, _ = await start({})
+    await node.execute("CONFIG", "SET", "notify-keyspace-events", "KEA")
+    assert list(await fallbacks(node)) == ["commands"]
+
+
+@pytest_twisted.ensureDeferred
 async def test_default_ttl_leaves_forwarding_compiled(start):
     node, _ = await start({})
     await node.execute("HYPERCACHE.STORE", "CREATE", "sessions", "TTL", 60)

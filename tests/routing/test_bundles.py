@@ -7,6 +7,7 @@ import select
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -144,6 +145,41 @@ def test_commands_of_one_iteration_go_to_each_node_in_one_message(served: Served
     assert (forwarding.waiting, forwarding.waiting_bytes) == (0, 0)
     served.node.server.core.settle()
     assert served.node.server.table.commands["get"].calls == 20
+
+
+@pytest.mark.parametrize("nodes", [(1, 2, 1), (2, 1, 1)])
+def test_commands_are_bundled_with_notifications_and_local_ones_publish(served: ServedNode, nodes: tuple[int, ...]) -> None:
+    events = served.node.store.events = Mock()
+    callers = [served.call(), served.call()]
+    keys = [served.net.key_of(node, number) for number, node in enumerate(nodes)]
+    for caller in callers:
+        caller.send(b"".join(request("SET", key, key) + request("GET", key) for key in keys))
+    served.turn()
+    assert [caller.received() for caller in callers] == [b"".join(OK + bulk(key) for key in keys)] * 2
+    assert len(served.frames()) == 1
+    published = [key for call in events.mock_calls if "set" in call.args for key in keys if key in call.args]
+    assert published == [key for key, node in zip(keys, nodes, strict=True) if node == 1] * 2
+
+
+def test_commands_after_a_local_write_with_a_default_ttl_are_bundled(served: ServedNode) -> None:
+    served.node.store.ttl_ms = 60_000
+    callers = [served.call(), served.call()]
+    here, there = served.net.key_of(1), served.net.key_of(2)
+    for caller in callers:
+        caller.send(request("SET", here, 1) + request("SET", there, 1) + request("TTL", here))
+    served.turn()
+    assert [caller.received() for caller in callers] == [OK + OK + integer(60)] * 2
+    assert len(served.frames()) == 1
+
+
+def test_batch_that_ends_before_its_first_remote_command_completes(served: ServedNode) -> None:
+    served.node.store.ttl_ms = 60_000
+    caller = served.call()
+    there = served.net.key_of(2)
+    caller.send(request("SET", served.net.key_of(1), 1) + request("MULTI") + request("DISCARD") + request("INCR", there))
+    served.turn()
+    served.turn()
+    assert caller.received() == OK * 3 + integer(1)
 
 
 def test_reads_and_writes_use_separate_batches(served: ServedNode) -> None:

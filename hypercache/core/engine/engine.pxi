@@ -380,12 +380,15 @@ cdef class Engine:
             if self.owns == NULL or requests[pos].op != self.core.exec_op or not self.table.direct:
                 return False
             return start_remote_exec(self, base, size, requests, pos, found)
-        if self.table.direct or self.table.readable:
-            return (
-                self.owns != NULL
-                and is_remote(self, &requests[pos])
-                and start_pending_batch(self, base, size, requests, pos, found)
-            )
+        if self.table.direct:
+            if self.owns == NULL or not is_remote(self, &requests[pos]):
+                return False
+            return start_pending_batch(self, base, size, requests, pos, found)
+        # A subscriber's own events must precede the reply, which only Python ensures.
+        if self.table.readable or (self.table.notifies and not self.listens):
+            if self.owns == NULL or not needs_forwarding(self, requests, pos, found):
+                return False
+            return start_pending_batch(self, base, size, requests, pos, found)
         if self.router is None:
             return False
         if self.table.logged:

@@ -3,7 +3,7 @@
 # This applies to single-key commands, and to those of `atomic_forwarding.pxi`, in sessions without special state
 # (`hypercache.routing.router.Router.fast_path_primaries`). Other commands, and error replies, go through
 # `hypercache.routing.forwarding`. A proxy forwards all single-key commands this way and coalesces GETs of the same key, as
-# `hypercache.proxy.batches` does. The ordering rules there apply: a connection has one pending batch at a time, and its commands
+# `hypercache.proxy.reads` does. The ordering rules there apply: a connection has one pending batch at a time, and its commands
 # for one node travel in one message.
 #
 #                                  NodeBatch (node 2)   NodeBatch (node 3)
@@ -41,7 +41,7 @@ cdef class ForwardQueue:
         other: the Python fallback for batches that need more than a send and a response (`hypercache.routing.bundles.Bundles`).
         forwarding: counts the requests in flight.
         timeout: the command timeout in seconds.
-        reads: a proxy's reads in flight (`hypercache.proxy.batches.Batches`); None on a node.
+        reads: a proxy's reads in flight (`hypercache.proxy.reads.ProxyReads`); None on a node.
 
     Attributes:
         connections: the connection last used for each node.
@@ -489,7 +489,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         queue.busy -= 1
         pending.large_strings = engine.large_strings
         engine.large_strings, engine.large_bytes = long_texts, long_bytes
-    if guarded and not pending.missing and not engine.session.forwarded:
+    if not pending.missing and not engine.session.forwarded:
         # Forwarded commands run in `run_and_flush`, which continues at once.
         resume_after_round(pending, queue)
     pending.begin()
@@ -571,7 +571,7 @@ cdef inline bytes sole_key(Engine engine, Request* request):
 
 
 cdef PendingBatch joined_reads(Engine engine, ForwardQueue queue, dict reads, Request* requests, int pos, int found):
-    """Coalesce GETs with reads in flight if all of them qualify; otherwise return None (`hypercache.proxy.batches`)."""
+    """Coalesce GETs with reads in flight if all of them qualify; otherwise return None (`hypercache.proxy.reads`)."""
     cdef PendingBatch pending
     cdef ForwardedBatch other, waiting
     cdef int64_t seen = engine.session.seen
@@ -623,6 +623,19 @@ cdef int open_reads(Engine engine, ForwardQueue queue, PendingBatch pending, dic
 cdef inline bint is_remote(Engine engine, Request* request) noexcept:
     """Return whether a known command's key is on another node. An unknown command has no slot."""
     return request.op >= 0 and request.count > 1 and not engine.owns[request.slot]
+
+
+cdef bint needs_forwarding(Engine engine, Request* requests, int pos, int found) except -1:
+    """Return whether a request is remote, or would take a later remote one with it when it falls back to Python."""
+    cdef int index
+    if is_remote(engine, &requests[pos]):
+        return True
+    if requests[pos].op < 0 or engine.uses_table(requests[pos].op) or engine.table.source_needs:
+        return False
+    for index in range(pos + 1, found):
+        if is_remote(engine, &requests[index]):
+            return True
+    return False
 
 
 cdef inline bint is_own(Engine engine, Request* request) noexcept:
@@ -739,7 +752,7 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
     """Run one local command."""
     cdef SharedState core = engine.core
     cdef bytes text
-    if (engine.table.readable and not core.only_reads[request.op]) or not engine.execute(request, out):
+    if engine.table.notifies or (engine.table.readable and not core.only_reads[request.op]) or not engine.execute(request, out):
         core.has_called = True
         call = engine.python_engine.call_here
         if engine.table.guarded:
@@ -766,8 +779,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     engine.pending = None
     engine.waits = len(<list>engine.python_engine.stalled_requests) > 0
     if engine.relays:
-        reads = (<ForwardQueue>engine.router.forward_queue).reads
-        engine.session.seen = (engine.router.reads if reads is None else reads).number
+        engine.session.seen = engine.router.reads.number
     if pending.reads is not None:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)

@@ -96,7 +96,7 @@ cdef class Table:
     # The store's `FillLeases` and its byte for each slot; None while there is no lease.
     cdef object leases
     cdef bytearray leased_slots
-    cdef public bint alone, direct, guarded, logged, readable, backed, importing, counts_uses
+    cdef public bint alone, direct, guarded, logged, readable, notifies, backed, importing, counts_uses
     cdef public int source_needs
     cdef public object origin
     cdef public int64_t refresh_window_ms

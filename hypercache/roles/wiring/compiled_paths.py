@@ -94,7 +94,7 @@ def _sockets(ports: Ports, *sections: str) -> Iterator[str]:
             yield f"the event loop does not own the sockets of {section}.listen"
 
 
-def _commands(server: ServerContext, *, reads_suffice: bool = False) -> Iterator[str]:
+def _commands(server: ServerContext, *, to_forward: bool = False) -> Iterator[str]:
     """Yield why the core runs no commands, or not all of some store."""
     if server.core is not None and server.core.paused:
         if server.monitor.observes_all:
@@ -103,7 +103,7 @@ def _commands(server: ServerContext, *, reads_suffice: bool = False) -> Iterator
     keyspace: Any = server.keyspace
     for store in keyspace.all_stores():
         table = store.table
-        if not (table.direct or table.guarded or table.logged or (reads_suffice and table.readable)):
+        if not (table.direct or table.guarded or table.logged or (to_forward and (table.readable or table.notifies))):
             yield f"{'writes to' if table.readable else 'commands of'} store {store.name}: {_store_feature(store)}"
 
 
@@ -119,10 +119,10 @@ def _store_feature(store: Store) -> str:
 
 
 def _forwarding(server: ServerContext) -> Iterator[str]:
-    """Yield why commands for other nodes are not bundled by the core. It bundles the writes too if it may run the reads."""
+    """Yield why commands for other nodes are not bundled by the core. It forwards some commands that it may not run."""
     if server.router is not None and getattr(server.router, "forward_queue", None) is None:
         yield "the router has no compiled queue"
-    yield from _commands(server, reads_suffice=True)
+    yield from _commands(server, to_forward=True)
 
 
 def _links(ports: Ports, peers: PeerFactory) -> Iterator[str]:
