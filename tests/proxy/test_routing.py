@@ -184,6 +184,18 @@ def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]
     assert first.raw(b"") == bulk(b"old")
 
 
+def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> None:
+    net = Net(2)
+    proxy = Proxy(net)
+    clients = [proxy.client(), proxy.client()]
+    proxy.cut(1)
+    for client in clients:
+        client.send(b"GET %b\r\n" % net.key_of(1))
+    proxy.restore(1)
+    assert [client.raw(b"") for client in clients] == [NIL2] * 2
+    assert (proxy.sent(), proxy.router.reads.waiting) == (1, 0)
+
+
 def test_reads_of_quorum_stores_are_not_coalesced() -> None:
     net = Net(2)
     proxy = Proxy(net, near=1 << 20)
