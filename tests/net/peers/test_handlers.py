@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -18,9 +18,6 @@ from hypercache.wire.extension import Trace, request_head
 from hypercache.wire.header import frame
 from hypercache.wire.messages import GenericError, HashRingQuery, Heartbeat, HeartbeatResponse, ReplicateData, VoteRequest
 from tests.net.peers.stubs import DONE, MAX_FRAME, Handler, Terms, beat, codes, extend, hello, linked, peer_factory, write
-
-if TYPE_CHECKING:
-    pass
 
 
 def test_unhandled_and_undeclared_types_are_reported_as_unknown() -> None:

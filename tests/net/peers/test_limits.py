@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from twisted.internet.task import Clock
 
 from hypercache.limits import LINK_LINGER_SECONDS, PEER_OUTPUT_MAX_BYTES, PEER_OUTPUT_PAUSE_BYTES
@@ -11,9 +9,6 @@ from hypercache.net.peers.factory import ReceiveBudget
 from hypercache.wire.header import HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import Heartbeat, ReplicateData
 from tests.net.peers.stubs import DONE, GONE, Handler, beat, linked, peer_factory, write
-
-if TYPE_CHECKING:
-    pass
 
 
 class Producer:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -14,9 +14,6 @@ from hypercache.wire.events import Extended
 from hypercache.wire.header import HEADER, MAGIC_NUMBER, frame
 from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, HelloReply, KeepAlive
 from tests.net.peers.stubs import DONE, Handler, Terms, beat, codes, collect, extend, hello, linked, noise, peer_factory
-
-if TYPE_CHECKING:
-    pass
 
 
 def test_link_resyncs_after_1_kib_of_garbage() -> None:

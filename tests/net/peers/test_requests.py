@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -10,9 +10,6 @@ from twisted.internet.task import Clock
 from hypercache.errors import LinkLostError
 from hypercache.wire.messages import GenericError, HashRingQuery, HashRingUpdate, Heartbeat, HeartbeatResponse
 from tests.net.peers.stubs import DONE, GONE, Handler, beat, collect, linked, peer_factory, write
-
-if TYPE_CHECKING:
-    pass
 
 
 def test_responses_and_errors_match_requests_in_order() -> None:

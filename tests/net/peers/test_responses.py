@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -12,9 +12,6 @@ from hypercache.net.peers.factory import PeerContext
 from hypercache.wire.header import HEADER, MAGIC_NUMBER, frame
 from hypercache.wire.messages import Heartbeat, HeartbeatResponse
 from tests.net.peers.stubs import DONE, Handler, beat, codes, linked, noise, peer_factory, write
-
-if TYPE_CHECKING:
-    pass
 
 BAD_CHECKSUM = beat(1)[:-1] + b"\1"
 

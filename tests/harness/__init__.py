@@ -1,0 +1,1 @@
+"""Clusters for tests: one interface, with simulated nodes or real processes."""

@@ -1,0 +1,218 @@
+"""A cluster of real processes on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import signal
+import socket
+import threading
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, Self
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import hiredis
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from hypercache.resp.replies import bulks
+from tests.certificates import CLUSTER, TestAuthority
+from tests.chaos.wires import BLOCKED, Wires, owner_of
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
+from tests.harness.cluster import Cluster, encoded
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+    from pathlib import Path
+
+
+class Member(NodeProcess):
+    """A cache node, proxy or storage node that keeps its ports across restarts."""
+
+    def __init__(self, directory: Path, number: int, *options: str, role: str = "node") -> None:
+        self.role = role
+        self.number = number
+        self.is_paused = False
+        self.resp_at, self.cluster_at, self.admin_at = free_port(), free_port(), free_port()
+        resp = "off" if role == "storage" else self.resp_at
+        super().__init__(directory, f"--resp={resp}", f"--listen={self.cluster_at}", f"--admin={self.admin_at}", *options)
+
+    @property
+    def is_alive(self) -> bool:
+        return self.process.poll() is None
+
+    def pause(self) -> None:
+        self.is_paused = True
+        self.process.send_signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        self.is_paused = False
+        self.process.send_signal(signal.SIGCONT)
+
+    def client(self, db: Any = 0, **options: Any) -> redis.Redis:
+        """Return a redis-py client that never retries."""
+        return redis.Redis(port=self.resp_at, db=db, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE_SECONDS, **options)
+
+    def page(self, path: str) -> Any:
+        """Return an admin page; None while the port is closed."""
+        try:
+            with urlopen(f"http://127.0.0.1:{self.admin_at}{path}", timeout=PATIENCE_SECONDS) as answer:
+                return json.load(answer)
+        except HTTPError as error:
+            with error:
+                return json.load(error)
+        except OSError:
+            return None
+
+    def is_ready(self) -> bool:
+        return self.page("/health/ready") == {"status": "serving"}
+
+
+class SocketClient:
+    """A `tests.harness.cluster.Client` on a socket."""
+
+    def __init__(self, port: int) -> None:
+        self._socket = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
+        self._reader = hiredis.Reader()
+
+    def ask(self, *command: object) -> Any:
+        self._socket.sendall(bulks(encoded(command)))
+        while (reply := self._reader.gets()) is False:
+            if not (data := self._socket.recv(1 << 16)):
+                return hiredis.ReplyError("the connection is closed")
+            self._reader.feed(data)
+        return reply
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+class ProcessCluster(Cluster):
+    """A context manager that starts without members, and kills them at its end.
+
+    Args:
+        directory: holds the data and the logs.
+        settings: ``section.key=value`` for every member. ``{number}`` stands for the member's number.
+        tls: members authenticate each other with certificates.
+        relayed: members reach each other through relays, which `partition` requires.
+    """
+
+    def __init__(self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False) -> None:
+        self.members: list[Member] = []
+        self._directory = directory
+        self._settings = settings
+        self._authority = TestAuthority(directory) if tls else None
+        self._cleanup = ExitStack()
+        self._wires = self._start_wires() if relayed else None
+        self._relay_ports: dict[int, int] = {}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self._cleanup.close()
+
+    @property
+    def nodes(self) -> list[Member]:
+        """The cache nodes."""
+        return [each for each in self.members if each.role == "node"]
+
+    @property
+    def proxies(self) -> list[Member]:
+        return [each for each in self.members if each.role == "proxy"]
+
+    def node(self, number: int) -> Member:
+        return self.members[number - 1]
+
+    def add(self, *settings: str, role: str = "node") -> Member:
+        """Start a member and wait for its ready line. A cache node's seeds are all live nodes; other roles get one seed."""
+        number = len(self.members) + 1
+        shared = [each.format(number=number) for each in self._settings]
+        options = [f"--set={each}" for each in (*shared, *self._tls_settings(number), *settings)]
+        seeds = [self._relay_ports.get(each.number, each.cluster_at) for each in self.nodes if each.is_alive]
+        options += [f"--join=127.0.0.1:{port}" for port in (seeds if role == "node" else seeds[:1])]
+        if self._wires is not None:
+            self._relay_ports[number] = self._in_relay_thread(self._wires.relay, number, lambda: self.node(number).cluster_at)
+            options.append(f"--advertise=127.0.0.1:{self._relay_ports[number]}")
+        member = Member(self._directory / f"{role}{number}", number, *options, role=role)
+        self._cleanup.callback(member.kill)
+        self.members.append(member)
+        member.wait_ready()
+        return member
+
+    def form(self, *settings: str) -> list[Member]:
+        """Start three cache nodes, and wait until all of them vote."""
+        nodes = [self.add(*settings) for _ in range(3)]
+        wait_until(lambda: len(nodes[0].page("/status")["voters"]) == 3, what="three voters")
+        return nodes
+
+    def start(self, *numbers: int) -> None:
+        for number in numbers:
+            self.node(number).start()
+
+    def stop(self, *numbers: int) -> None:
+        for number in numbers:
+            self.node(number).process.terminate()
+        for number in numbers:
+            self.node(number).process.wait(PATIENCE_SECONDS)
+
+    def kill(self, *numbers: int) -> None:
+        for number in numbers:
+            self.node(number).kill()
+
+    def pause(self, *numbers: int) -> None:
+        for number in numbers:
+            self.node(number).pause()
+
+    def resume(self, *numbers: int) -> None:
+        for number in numbers:
+            self.node(number).resume()
+
+    def partition(self, some: Collection[int], others: Collection[int], *, one_way: bool = False) -> None:
+        assert self._wires is not None, "a partition requires relayed=True"
+        ways = [(source, target) for source in some for target in others]
+        self._in_relay_thread(self._wires.set, ways if one_way else ways + [way[::-1] for way in ways], BLOCKED)
+
+    def heal(self) -> None:
+        if self._wires is not None:
+            self._in_relay_thread(self._wires.heal)
+
+    def is_ready(self, number: int) -> bool:
+        return self.node(number).is_ready()
+
+    def client(self, number: int) -> SocketClient:
+        client = SocketClient(self.node(number).resp_at)
+        self._cleanup.callback(client.close)
+        return client
+
+    def wait(self, condition: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
+        wait_until(condition, seconds)
+
+    def _tls_settings(self, number: int) -> list[str]:
+        if self._authority is None:
+            return []
+        files = self._authority.node(number)
+        paths = [f"cluster_tls.certificate={files.certificate}", f"cluster_tls.key={files.key}", f"cluster_tls.ca={files.ca}"]
+        return [f"node.id={number}", f"cluster.id={CLUSTER}", *paths]
+
+    def _start_wires(self) -> Wires:
+        """Run the relays in a thread, so that they keep forwarding while the test blocks."""
+        self._loop = asyncio.new_event_loop()
+        self._cleanup.callback(self._loop.close)
+        thread = threading.Thread(target=self._loop.run_forever, daemon=True)
+        thread.start()
+        self._cleanup.callback(thread.join)
+        self._cleanup.callback(self._loop.call_soon_threadsafe, self._loop.stop)
+        wires = Wires(random.Random(1), lambda ports: owner_of(ports, {each.number: each.process.pid for each in self.members}))
+        self._cleanup.callback(self._in_relay_thread, wires.close)
+        return wires
+
+    def _in_relay_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
+        async def call() -> Any:
+            result = function(*arguments)
+            return await result if asyncio.iscoroutine(result) else result
+
+        return asyncio.run_coroutine_threadsafe(call(), self._loop).result(PATIENCE_SECONDS)
