@@ -13,26 +13,25 @@ import redis
 
 from tests.conftest import PATIENCE_SECONDS, wait_until
 from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js
-from tests.process.test_planned_events import Cluster, Node, cluster
+from tests.harness.processes import Member, ProcessCluster
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["cluster"]
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 TAKE = "local n = redis.call('hget', 'h', 'n') + 1 redis.call('hset', 'h', 'n', n) redis.call('publish', 'c', n) return n"
 
 
-def mapped(cluster: Cluster) -> list[Node]:
+def mapped(cluster: ProcessCluster) -> list[Member]:
     """Return three nodes and a proxy, after mapping database 0 through the proxy."""
-    cluster.three()
+    cluster.form()
     with cluster.add(role="proxy").client() as client:
         client.execute_command("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft")
         client.execute_command("HYPERCACHE.STORE", "MAP", 0, "jobs")
-    return cluster.nodes
+    return cluster.members
 
 
-def test_concurrent_scripts_and_transactions_on_a_large_hash_lose_no_update(cluster: Cluster) -> None:
+def test_concurrent_scripts_and_transactions_on_a_large_hash_lose_no_update(cluster: ProcessCluster) -> None:
     clients: list[Any] = [node.client() for node in mapped(cluster)]
     clients[0].hset("h", mapping={"n": 0, "m": 0} | dict.fromkeys(map(str, range(20_000)), 0))
     subscriber = clients[1].pubsub(ignore_subscribe_messages=True)
@@ -62,12 +61,10 @@ def test_concurrent_scripts_and_transactions_on_a_large_hash_lose_no_update(clus
         each.close()
 
 
-def test_no_write_goes_to_the_former_database_while_all_nodes_restart(cluster: Cluster) -> None:
+def test_no_write_goes_to_the_former_database_while_all_nodes_restart(cluster: ProcessCluster) -> None:
     nodes = mapped(cluster)[:3]
-    for node in nodes:
-        node.kill()
-    for node in nodes:
-        node.start()
+    cluster.kill(1, 2, 3)
+    cluster.start(1, 2, 3)
     counts: list[Any] = []
 
     def push() -> bool:
@@ -78,16 +75,16 @@ def test_no_write_goes_to_the_former_database_while_all_nodes_restart(cluster: C
 
     wait_until(push, what="30 jobs")
     assert counts == sorted(set(counts))
-    with nodes[0].client("jobs") as client:  # type: ignore[arg-type]
+    with nodes[0].client("jobs") as client:
         assert client.llen("queue") == counts[-1]
 
 
 @pytest.mark.ecosystem
 @needs_node_js
 @pytest.mark.parametrize(("name", "member"), [("celery", 1), ("rq", 3), ("bullmq", 2)])
-def test_a_job_queue_runs_unchanged(cluster: Cluster, name: str, member: int, tmp_path: Path) -> None:
-    url = f"redis://127.0.0.1:{mapped(cluster)[member].ports[0]}/0"
+def test_a_job_queue_runs_unchanged(cluster: ProcessCluster, name: str, member: int, tmp_path: Path) -> None:
+    url = f"redis://127.0.0.1:{mapped(cluster)[member].resp_at}/0"
     program = ["node", HERE / "cases.js"] if name == "bullmq" else [PYTHON, HERE / "cases.py"]
     subprocess.run([*program, url, name, ""], cwd=tmp_path, env={**os.environ, "NODE_PATH": str(PACKAGES)}, timeout=120, check=True)
-    with cluster.nodes[0].client("default") as client:  # type: ignore[arg-type]
+    with cluster.nodes[0].client("default") as client:
         assert client.dbsize() == 0

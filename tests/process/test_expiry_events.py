@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.conftest import PATIENCE_SECONDS
-from tests.process.test_second_faults import cluster, start_three
+from tests.harness.processes import ProcessCluster
+from tests.process.test_second_faults import start_three
 
-if TYPE_CHECKING:
-    from tests.process.test_planned_events import Cluster
-
-__all__ = ["cluster"]
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 COUNT = 6000
 
 
 @pytest.mark.parametrize("change", ["kill", "stop", "switch"])
-def test_no_expired_event_is_lost(cluster: Cluster, change: str) -> None:
+def test_no_expired_event_is_lost(cluster: ProcessCluster, change: str) -> None:
     first, _, last = start_three(cluster)
     with first.client() as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
         client.config_set("notify-keyspace-events", "Ex")

@@ -9,27 +9,27 @@ import pytest
 import redis
 
 from tests.conftest import wait_until
-from tests.process.test_planned_events import LEVELS, Cluster, Node, cluster
+from tests.harness.processes import Member, ProcessCluster
+from tests.process.test_planned_events import LEVELS
 from tests.transfer.data import connect, hypercache
 
-__all__ = ["cluster"]
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 KEYS = [f"{{{number}}}" for number in range(12)]
 
 
-def importer(node: Node, store: int) -> Any:
-    run = connect(node.ports[0], store).execute_command
+def importer(node: Member, store: int) -> Any:
+    run = connect(node.resp_at, store).execute_command
     run("CLIENT", "IMPORT-SOURCE", "ON")
     return run
 
 
-def serves(node: Node) -> bool:
+def serves(node: Member) -> bool:
     with suppress(redis.RedisError):
         return all(node.client(store).exists(*KEYS) == 0 for store in range(3))
     return False
 
 
-def increment(node: Node, expected: int) -> None:
+def increment(node: Member, expected: int) -> None:
     wait_until(lambda: serves(node), what="all stores")
     for store in range(3):
         run, other = importer(node, store), node.client(store)
@@ -44,9 +44,9 @@ def increment(node: Node, expected: int) -> None:
         run("WAIT", 2, 200)
 
 
-def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: Cluster) -> None:
-    nodes = cluster.three("--set=persistence.mode=log")
-    proxy = cluster.add("--set=proxy.near_cache=1mb", "--set=proxy.filters=true", role="proxy")
+def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: ProcessCluster) -> None:
+    nodes = cluster.form("persistence.mode=log")
+    proxy = cluster.add("proxy.near_cache=1mb", "proxy.filters=true", role="proxy")
     for level in LEVELS[1:]:
         proxy.client().execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
     proxy.client().config_set("import-mode", "yes")
@@ -56,16 +56,15 @@ def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: Clust
         for key in KEYS:
             run("SET", key, 0, "PX", 1)
             run("HSETEX", f"{key}h", "PXAT", 9, "FIELDS", 1, "f", 0)
-    assert "an import is running" in str(hypercache(proxy.ports[0], "status")["health"])
+    assert "an import is running" in str(hypercache(proxy.resp_at, "status")["health"])
     increment(proxy, 1)
     increment(nodes[1], 2)
     nodes[0].kill()
     increment(nodes[2], 3)
     for node in nodes[1:]:
         node.terminate()
-    for node in nodes:
-        node.start()
-    wait_until(lambda: all(node.is_ready() for node in nodes), what="the restart")
+    cluster.start(1, 2, 3)
+    cluster.wait_ready(1, 2, 3)
     increment(nodes[0], 4)
     importer(nodes[0], 1)("FLUSHDB")
     assert nodes[0].client(1).dbsize() == 0
@@ -74,5 +73,5 @@ def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: Clust
     assert "import mode" not in str(nodes[0].page("/cluster")["health"])
 
 
-def test_a_new_node_accepts_the_mode_at_once(cluster: Cluster) -> None:
+def test_a_new_node_accepts_the_mode_at_once(cluster: ProcessCluster) -> None:
     assert cluster.add().client().config_set("import-mode", "yes")

@@ -9,17 +9,17 @@ import pytest
 import redis
 
 from tests.conftest import wait_until
-from tests.process.test_planned_events import LEVELS, Cluster, Node, cluster
+from tests.harness.processes import Member, ProcessCluster
+from tests.process.test_planned_events import LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["cluster"]
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 FILL = "for n = 1, tonumber(ARGV[1]) do redis.call('set', KEYS[1] .. n, n) end"
 
 
-def primary_of(nodes: list[Node], key: str) -> Node:
+def primary_of(nodes: list[Member], key: str) -> Member:
     with nodes[0].client() as client:
         slot = client.execute_command("CLUSTER KEYSLOT", key)
         ranges = client.execute_command("CLUSTER", "SLOTS")
@@ -27,7 +27,7 @@ def primary_of(nodes: list[Node], key: str) -> Node:
     return next(node for node in nodes if port in (node.resp_port, node.cluster_clients_port))
 
 
-def once_served(node: Node, read: Callable[[Any], Any]) -> Any:
+def once_served(node: Member, read: Callable[[Any], Any]) -> Any:
     """Return the result of a read, retried until a failover has ended."""
     results = []
 
@@ -51,8 +51,10 @@ def transaction(client: Any) -> None:
 
 
 @pytest.mark.parametrize(("write", "count"), [(transaction, 2560), (lambda client: client.eval(FILL, 1, "{t}", 150_000), 150_000)])
-def test_a_large_transaction_is_whole_or_absent_after_a_kill(cluster: Cluster, write: Callable[[Any], Any], count: int) -> None:
-    nodes = cluster.three()
+def test_a_large_transaction_is_whole_or_absent_after_a_kill(
+    cluster: ProcessCluster, write: Callable[[Any], Any], count: int
+) -> None:
+    nodes = cluster.form()
     with nodes[0].client() as client:
         client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
     primary = primary_of(nodes, "{t}")
@@ -64,9 +66,11 @@ def test_a_large_transaction_is_whole_or_absent_after_a_kill(cluster: Cluster, w
     assert once_served(survivor, lambda client: client.dbsize()) in (0, count)
 
 
-@pytest.mark.parametrize(("stop", "fsync"), [(Node.terminate, "everysec"), (Node.kill, "always")])
-def test_a_very_large_value_survives_an_immediate_restart(cluster: Cluster, stop: Callable[[Node], Any], fsync: str) -> None:
-    nodes = cluster.three("--set=persistence.mode=log", f"--set=persistence.fsync={fsync}")
+@pytest.mark.parametrize(("stop", "fsync"), [(Member.terminate, "everysec"), (Member.kill, "always")])
+def test_a_very_large_value_survives_an_immediate_restart(
+    cluster: ProcessCluster, stop: Callable[[Member], Any], fsync: str
+) -> None:
+    nodes = cluster.form("persistence.mode=log", f"persistence.fsync={fsync}")
     primary = primary_of(nodes, "large")
     with primary.client() as client:
         assert client.set("large", b"v" * 200_000_000)
@@ -77,8 +81,8 @@ def test_a_very_large_value_survives_an_immediate_restart(cluster: Cluster, stop
 
 
 @pytest.mark.parametrize("level", ["quorum", "raft"])
-def test_100_mb_in_a_strong_store_are_stored_or_refused_before_they_run(cluster: Cluster, level: str) -> None:
-    nodes = cluster.three()
+def test_100_mb_in_a_strong_store_are_stored_or_refused_before_they_run(cluster: ProcessCluster, level: str) -> None:
+    nodes = cluster.form()
     with nodes[0].client() as client:
         client.execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
     with nodes[1].client(LEVELS.index(level)) as client:

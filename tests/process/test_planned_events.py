@@ -2,89 +2,35 @@
 
 from __future__ import annotations
 
-import json
 import shutil
-import signal
 import threading
 from collections import Counter
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
-from urllib.error import HTTPError
-from urllib.request import urlopen
+from typing import TYPE_CHECKING
 
 import pytest
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
-from tests.conftest import PATIENCE_SECONDS, READY, NodeProcess, free_port, wait_until
+from tests.conftest import PATIENCE_SECONDS, READY, wait_until
+from tests.harness.processes import Member, ProcessCluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 LEVELS = ("async", "quorum", "raft")
-SLOW_COPYING = ("--set", "replication.rebalance_rate=1mb")
+SLOW_COPYING = "replication.rebalance_rate=1mb"
 
 
-class Node(NodeProcess):
-    """A node whose ports stay the same over restarts."""
-
-    def __init__(self, directory: Path, *options: str) -> None:
-        self.ports = resp, listen, admin = free_port(), free_port(), free_port()
-        super().__init__(directory, f"--resp={resp}", f"--listen={listen}", f"--admin={admin}", *options)
-
-    def client(self, store: int = 0) -> redis.Redis:
-        return redis.Redis(port=self.ports[0], db=store, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE_SECONDS)
-
-    def page(self, path: str) -> Any:
-        """Return an admin page; None while the port is closed."""
-        try:
-            with urlopen(f"http://127.0.0.1:{self.ports[2]}{path}", timeout=PATIENCE_SECONDS) as answer:
-                return json.load(answer)
-        except HTTPError as error:
-            with error:
-                return json.load(error)
-        except OSError:
-            return None
-
-    def is_ready(self) -> bool:
-        return self.page("/health/ready") == {"status": "serving"}
+def form_with_keys(cluster: ProcessCluster, *settings: str, keys: int) -> list[Member]:
+    nodes = cluster.form(*settings)
+    with nodes[0].client() as client:
+        for first in range(0, keys, 1000):
+            client.mset({f"key:{number}": "v" * 100 for number in range(first, min(keys, first + 1000))})
+    return nodes
 
 
-class Cluster:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self.nodes: list[Node] = []
-
-    def add(self, *options: str, role: str = "node") -> Node:
-        number = len(self.nodes) + 1
-        join = [f"--join={node.cluster}" for node in self.nodes if node.process.poll() is None]
-        settings = (f"--set=node.id={number}", "--set=resp.stores=1=quorum,2=raft")
-        node = type("Node", (Node,), {"role": role})(self._directory / f"node{number}", *settings, *join, *options)
-        self.nodes.append(node)
-        node.wait_ready()
-        return self.nodes[-1]
-
-    def three(self, *options: str, keys: int = 0) -> list[Node]:
-        nodes = [self.add(*options) for _ in range(3)]
-        wait_until(lambda: len(nodes[0].page("/status")["voters"]) == 3, what="three voters")
-        with nodes[0].client() as client:
-            for first in range(0, keys, 1000):
-                client.mset({f"key:{number}": "v" * 100 for number in range(first, min(keys, first + 1000))})
-        return nodes
-
-
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    for node in cluster.nodes:
-        node.kill()
-
-
-def key_counts(nodes: list[Node]) -> list[int]:
+def key_counts(nodes: list[Member]) -> list[int]:
     counts = []
     for node in nodes:
         with node.client() as client:
@@ -93,9 +39,9 @@ def key_counts(nodes: list[Node]) -> list[int]:
 
 
 @contextmanager
-def without_errors(cluster: Cluster) -> Iterator[None]:
+def without_errors(cluster: ProcessCluster) -> Iterator[None]:
     """Write and read stores of every level through every node; fail on an error reply or a lost increment."""
-    with cluster.nodes[0].client() as client:
+    with cluster.members[0].client() as client:
         for level in LEVELS[1:]:
             client.execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
     errors: list[str] = []
@@ -113,13 +59,13 @@ def without_errors(cluster: Cluster) -> Iterator[None]:
     def work(index: int, store: int) -> None:
         keys = [f"{index}:{number}" for number in range(8)]
         while not done.wait(0.05):
-            if index >= len(cluster.nodes):
+            if index >= len(cluster.members):
                 continue
             # A node that stops closes its connections. The client returns as soon as the port is open, before the node is ready.
             with (
                 suppress(redis.ConnectionError),
                 recorded(index, store),
-                cluster.nodes[index].client(store) as client,
+                cluster.members[index].client(store) as client,
             ):
                 while not done.wait(0.001):
                     pipeline = client.pipeline(transaction=False)
@@ -146,8 +92,8 @@ def without_errors(cluster: Cluster) -> Iterator[None]:
     assert not errors, Counter(errors)
 
 
-def test_a_rolling_restart_that_follows_readiness_loses_no_key(cluster: Cluster) -> None:
-    nodes = cluster.three(*SLOW_COPYING, keys=20_000)
+def test_a_rolling_restart_that_follows_readiness_loses_no_key(cluster: ProcessCluster) -> None:
+    nodes = form_with_keys(cluster, SLOW_COPYING, keys=20_000)
     for node in nodes:
         node.terminate()
         assert "last complete copy" not in node.log.read_text()
@@ -156,42 +102,37 @@ def test_a_rolling_restart_that_follows_readiness_loses_no_key(cluster: Cluster)
     assert key_counts(nodes) == [20_000] * 3
 
 
-def test_the_last_complete_copy_waits_for_the_other_replicas(cluster: Cluster) -> None:
-    *restarted, last = nodes = cluster.three(*SLOW_COPYING, keys=20_000)
-    for node in restarted:
-        node.kill()
-    for node in restarted:
-        node.start()
+def test_the_last_complete_copy_waits_for_the_other_replicas(cluster: ProcessCluster) -> None:
+    *restarted, last = nodes = form_with_keys(cluster, SLOW_COPYING, keys=20_000)
+    cluster.kill(1, 2)
+    cluster.start(1, 2)
     wait_until(lambda: all(node.page("/health/live") for node in restarted), what="two empty nodes")
     last.terminate()
     assert "holds the last complete copy" in last.log.read_text()
     assert "other nodes have caught up" in last.log.read_text()
     last.start()
-    wait_until(lambda: all(node.is_ready() for node in nodes), what="readiness")
+    cluster.wait_ready(1, 2, 3)
     assert key_counts(nodes) == [20_000] * 3
 
 
-def test_a_cluster_stops_at_once_and_starts_one_node_at_a_time(cluster: Cluster) -> None:
-    nodes = cluster.three(keys=100)
+def test_a_cluster_stops_at_once_and_starts_one_node_at_a_time(cluster: ProcessCluster) -> None:
+    nodes = form_with_keys(cluster, keys=100)
     with nodes[0].client() as client:
         client.execute_command("HYPERCACHE.STORE", "CREATE", "quorum", "LEVEL", "quorum")
         assert client.execute_command("SELECT", "quorum") and client.set("k", "v")
-    for node in nodes:
-        node.process.terminate()
-    for node in nodes:
-        node.process.wait(PATIENCE_SECONDS)
+    cluster.stop(1, 2, 3)
     for node in nodes:
         node.start()
         node.wait_ready()
         assert node is not nodes[0] or not node.is_ready()
     # The quorum store has lost its data and needs ACCEPT-LOSS; that keeps no node from serving the other stores.
-    wait_until(lambda: all(node.is_ready() for node in nodes), what="readiness")
+    cluster.wait_ready(1, 2, 3)
     wait_until(lambda: "ACCEPT-LOSS" in str(nodes[0].page("/cluster")["health"]), what="a report of the lost slots")
     assert nodes[0].page("/cluster")["health"]["verdict"] == "unavailable"
 
 
-def test_a_rolling_restart_returns_no_errors(cluster: Cluster) -> None:
-    nodes = cluster.three()
+def test_a_rolling_restart_returns_no_errors(cluster: ProcessCluster) -> None:
+    nodes = cluster.form()
     with without_errors(cluster):
         for node in nodes:
             node.terminate()
@@ -199,8 +140,8 @@ def test_a_rolling_restart_returns_no_errors(cluster: Cluster) -> None:
             node.wait_ready()
 
 
-def test_a_join_a_leader_transfer_and_removals_return_no_errors(cluster: Cluster) -> None:
-    one, two, three = cluster.three()
+def test_a_join_a_leader_transfer_and_removals_return_no_errors(cluster: ProcessCluster) -> None:
+    one, two, three = cluster.form()
     with without_errors(cluster):
         four = cluster.add()
         with one.client() as client:
@@ -209,21 +150,21 @@ def test_a_join_a_leader_transfer_and_removals_return_no_errors(cluster: Cluster
         # The leader is removed through another node, then a follower through itself.
         for removed, asked in ((two, four), (three, three)):
             with asked.client() as client:
-                assert client.execute_command("HYPERCACHE.NODE", "REMOVE", cluster.nodes.index(removed) + 1)
+                assert client.execute_command("HYPERCACHE.NODE", "REMOVE", removed.number)
             removed.process.wait(PATIENCE_SECONDS)
         wait_until(lambda: len(one.page("/status")["members"]) == 2, what="two members")
 
 
-def test_the_removal_of_a_proxy_returns_no_errors(cluster: Cluster) -> None:
-    one, _, _ = cluster.three()
+def test_the_removal_of_a_proxy_returns_no_errors(cluster: ProcessCluster) -> None:
+    one, _, _ = cluster.form()
     proxy = cluster.add(role="proxy")
     with without_errors(cluster), one.client() as client:
         assert client.execute_command("HYPERCACHE.NODE", "REMOVE", 4)
         proxy.process.wait(PATIENCE_SECONDS)
 
 
-def test_a_replaced_first_node_joins_its_cluster(cluster: Cluster) -> None:
-    first, *_ = nodes = cluster.three("--set=cluster.id=77", "--set=persistence.mode=log", keys=300)
+def test_a_replaced_first_node_joins_its_cluster(cluster: ProcessCluster) -> None:
+    first, *_ = nodes = form_with_keys(cluster, "cluster.id=77", "persistence.mode=log", keys=300)
     first.kill()
     shutil.rmtree(first.directory / "data")
     first.start()
@@ -233,16 +174,14 @@ def test_a_replaced_first_node_joins_its_cluster(cluster: Cluster) -> None:
     assert key_counts(nodes) == [300] * 3
 
 
-def test_a_first_node_that_founded_its_cluster_again_stops_serving_when_members_reach_it(cluster: Cluster) -> None:
-    first, *others = cluster.three("--set=cluster.id=77", keys=300)
+def test_a_first_node_that_founded_its_cluster_again_stops_serving_when_members_reach_it(cluster: ProcessCluster) -> None:
+    first, *others = form_with_keys(cluster, "cluster.id=77", keys=300)
     first.kill()
     shutil.rmtree(first.directory / "data")
-    for node in others:
-        node.process.send_signal(signal.SIGSTOP)
+    cluster.pause(2, 3)
     first.start()
     first.wait_ready()
-    for node in others:
-        node.process.send_signal(signal.SIGCONT)
+    cluster.resume(2, 3)
     wait_until(lambda: not first.is_ready(), what="the discovery of the fork")
     assert "founded a second cluster" in first.page("/health/ready")["reason"]
     with first.client() as client, pytest.raises(redis.exceptions.ClusterDownError):

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.conftest import wait_until
-from tests.process.test_second_faults import cluster, start_three
+from tests.harness.processes import Member, ProcessCluster
+from tests.process.test_second_faults import start_three
 
-if TYPE_CHECKING:
-    from tests.process.test_planned_events import Cluster, Node
-
-__all__ = ["cluster"]
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 SLOW_ADD = """
 local value = redis.call('GET', KEYS[1])
@@ -24,10 +20,10 @@ return redis.call('SET', KEYS[1], value + 1000000)
 """
 
 
-def test_a_slow_script_commits_at_every_node_while_four_clients_increment_its_key(cluster: Cluster) -> None:
+def test_a_slow_script_commits_at_every_node_while_four_clients_increment_its_key(cluster: ProcessCluster) -> None:
     nodes, stop = start_three(cluster), threading.Event()
 
-    def increment(node: Node) -> int:
+    def increment(node: Member) -> int:
         count = 0
         with node.client() as client:
             while not stop.is_set():

@@ -2,33 +2,19 @@
 
 from __future__ import annotations
 
-import signal
-from typing import TYPE_CHECKING
-
 import pytest
 import redis
 
 from tests.conftest import PATIENCE_SECONDS, wait_until
-from tests.process.test_planned_events import Cluster, Node
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
+from tests.harness.processes import Member, ProcessCluster
+from tests.process.test_planned_events import form_with_keys
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 KEYS = [f"key:{number}" for number in range(30)]
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    for node in cluster.nodes:
-        node.kill()
-
-
-def start_three(cluster: Cluster, *options: str) -> list[Node]:
-    nodes = cluster.three(*options, keys=len(KEYS))
+def start_three(cluster: ProcessCluster, *settings: str) -> list[Member]:
+    nodes = form_with_keys(cluster, *settings, keys=len(KEYS))
     wait_until(lambda: all(node.is_ready() and len(node.page("/status")["ring"]) == 3 for node in nodes), what="three ready nodes")
     with nodes[0].client() as client:
         client.mset(dict.fromkeys(KEYS, "v"))
@@ -36,12 +22,12 @@ def start_three(cluster: Cluster, *options: str) -> list[Node]:
     return nodes
 
 
-def kill_until_down(node: Node, observer: Node) -> None:
+def kill_until_down(node: Member, observer: Member) -> None:
     node.kill()
     wait_until(lambda: any(each["state"] == "down" for each in observer.page("/status")["members"]), what="a node that is down")
 
 
-def restart(node: Node, *, graceful: bool = False) -> None:
+def restart(node: Member, *, graceful: bool = False) -> None:
     if graceful:
         node.process.terminate()
         node.process.wait(PATIENCE_SECONDS)
@@ -50,7 +36,7 @@ def restart(node: Node, *, graceful: bool = False) -> None:
     wait_until(node.is_ready, what="a restarted node that is ready")
 
 
-def has_quorum(node: Node) -> bool:
+def has_quorum(node: Member) -> bool:
     with node.client() as client:
         try:
             return bool(client.execute_command("SENTINEL", "CKQUORUM", "mymaster"))
@@ -60,7 +46,7 @@ def has_quorum(node: Node) -> bool:
             return False
 
 
-def test_two_nodes_serve_through_restarts_while_the_only_seed_is_down(cluster: Cluster) -> None:
+def test_two_nodes_serve_through_restarts_while_the_only_seed_is_down(cluster: ProcessCluster) -> None:
     # The second node's --join names only the first.
     first, second, third = start_three(cluster)
     kill_until_down(first, third)
@@ -72,7 +58,7 @@ def test_two_nodes_serve_through_restarts_while_the_only_seed_is_down(cluster: C
                 assert client.exists(*KEYS) == len(KEYS)
 
 
-def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster: Cluster) -> None:
+def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster: ProcessCluster) -> None:
     last, *others = start_three(cluster)
     proxy = cluster.add(role="proxy")
     with last.client() as client:
@@ -87,14 +73,14 @@ def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster
 
 
 @pytest.mark.parametrize("restarted", ["the new primary", "both successors"])
-def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, restarted: str) -> None:
+def test_a_discarded_write_stays_discarded_after_a_restart(cluster: ProcessCluster, restarted: str) -> None:
     # With `always`, a write behind a full send window would not be acknowledged.
-    nodes = start_three(cluster, "--set=persistence.mode=log", "--set=persistence.fsync=no", "--set=replication.window=1")
+    nodes = start_three(cluster, "persistence.mode=log", "persistence.fsync=no", "replication.window=1")
 
-    def primary_at(node: Node) -> Node:
+    def primary_at(node: Member) -> Member:
         with node.client() as client:
             port = int(client.execute_command("SENTINEL", "get-master-addr-by-name", "mymaster")[1])
-        return next(each for each in nodes if each.ports[0] == port)
+        return next(each for each in nodes if each.resp_at == port)
 
     with nodes[0].client() as client:
         client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
@@ -104,7 +90,7 @@ def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, res
         client.set("counter", 300)
         assert client.wait(2, int(PATIENCE_SECONDS * 1000)) == 2
         for node in others:
-            node.process.send_signal(signal.SIGSTOP)
+            node.pause()
         # These fill the send window, so that the next write stays on this node.
         for key in KEYS[:3]:
             client.set(key, "w")
@@ -115,7 +101,7 @@ def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, res
     logged = {node: len(node.log.read_text()) for node in others}
     old.kill()
     for node in others:
-        node.process.send_signal(signal.SIGCONT)
+        node.resume()
     wait_until(lambda: all("confirms the failover" in each.log.read_text()[logged[each] :] for each in others), what="the failover")
     new = primary_at(others[0])
     with new.client() as client:
@@ -128,7 +114,7 @@ def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, res
         for node in others:
             node.start()
     old.start()
-    wait_until(lambda: all(node.is_ready() for node in nodes), what="three ready nodes")
+    cluster.wait_ready(1, 2, 3)
     for node in nodes:
         with node.client() as client:
             assert client.get("counter") == b"300"

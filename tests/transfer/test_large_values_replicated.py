@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.process.test_second_faults import cluster, start_three  # noqa: F401 - `cluster` is a fixture
+from tests.process.conftest import cluster  # noqa: F401 - a fixture
+from tests.process.test_second_faults import start_three
 from tests.transfer.data import connect, hypercache
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
@@ -12,8 +13,8 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 @pytest.mark.parametrize("level", ["async", "quorum", "raft"])
 def test_a_list_of_100_mb_is_restored_through_a_proxy(cluster, tmp_path, level):  # noqa: F811
-    nodes = start_three(cluster, "--set=resp.stores=")
-    port = cluster.add("--set=resp.stores=", role="proxy").resp_port
+    nodes = start_three(cluster, "resp.stores=")
+    port = cluster.add("resp.stores=", role="proxy").resp_port
     connect(port).execute_command("HYPERCACHE.STORE", "CREATE", "large", "LEVEL", level)
     run = connect(port, "large").execute_command
     batches = {first: [b"%010000d" % i for i in range(first, first + 100)] for first in range(0, 10_000, 100)}

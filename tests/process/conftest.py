@@ -1,0 +1,20 @@
+"""Fixtures of the tests with real processes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.harness.processes import ProcessCluster
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    """Yield a cluster without members. Their ids will be their numbers, and databases 1 and 2 the stores `quorum` and `raft`."""
+    with ProcessCluster(tmp_path, "node.id={number}", "resp.stores=1=quorum,2=raft") as cluster:
+        yield cluster
