@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
-from tests.process.test_proxy import ProxyProcess
+from tests.harness.processes import ProcessCluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,41 +31,21 @@ def library(result: object, padding: int = 0) -> str:
     return f"#!lua name=lib\nredis.register_function('f', function() return '{result}' end) --{'x' * padding}"
 
 
-class Cluster:
-    """Three nodes and two proxies, the last with a near cache."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.members: list[NodeProcess] = []
-        self.clients: list[redis.Redis] = []
-
-    def add(self, kind: type[NodeProcess] = NodeProcess, *options: str) -> redis.Redis:
-        join = ("--join", self.members[0].cluster) if self.members else ()
-        self.members.append(kind(self.directory / str(len(self.members)), *PORTS, *join, *options))
-        self.clients.append(client_of(self.members[-1].wait_ready()))
-        return self.clients[-1]
-
-    def rounds(self) -> Iterator[tuple[int, redis.Redis, redis.Redis]]:
-        """Yield a number and two different members, for every pair."""
-        for number, (one, other) in enumerate(permutations(self.clients, 2)):
-            yield number, one, other
+def rounds(clients: list[redis.Redis]) -> Iterator[tuple[int, redis.Redis, redis.Redis]]:
+    """Yield a number and two different members, for every pair."""
+    for number, (one, other) in enumerate(permutations(clients, 2)):
+        yield number, one, other
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"))
-    try:
-        for _ in range(3):
-            first = cluster.add(NodeProcess, "--set", "cluster.sharding=on")
-        wait_until(lambda: b"cluster_size:3" in first.execute_command("CLUSTER", "INFO"), what="slots for all nodes")
-        cluster.add(ProxyProcess)
-        cluster.add(ProxyProcess, "--set", "proxy.near_cache=1mb")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    """Yield three nodes and two proxies, the last with a near cache."""
+    with ProcessCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.form("cluster.sharding=on")
+        cluster.wait(lambda: b"cluster_size:3" in cluster.ask(3, "CLUSTER", "INFO"))
+        cluster.add(role="proxy")
+        cluster.add("proxy.near_cache=1mb", role="proxy")
         yield cluster
-    finally:
-        for member in cluster.members:
-            member.kill()
-        for client in cluster.clients:
-            client.close()
 
 
 def confirm(subscriber: Any, command: str, name: str) -> None:
@@ -74,8 +54,8 @@ def confirm(subscriber: Any, command: str, name: str) -> None:
 
 
 @pytest.mark.parametrize(("command", "publish"), [("subscribe", "PUBLISH"), ("psubscribe", "PUBLISH"), ("ssubscribe", "SPUBLISH")])
-def test_confirmed_subscription_gets_the_next_message(cluster: Cluster, command: str, publish: str) -> None:
-    for number, one, other in cluster.rounds():
+def test_confirmed_subscription_gets_the_next_message(clients: list[redis.Redis], command: str, publish: str) -> None:
+    for number, one, other in rounds(clients):
         with one.pubsub() as subscriber:
             for channel in (f"{command}:{number}:{each}" for each in range(5)):
                 confirm(subscriber, command, channel)
@@ -86,11 +66,11 @@ def test_confirmed_subscription_gets_the_next_message(cluster: Cluster, command:
 
 
 @pytest.mark.parametrize("is_pipelined", [False, True])
-def test_messages_of_one_client_arrive_in_order(cluster: Cluster, is_pipelined: bool) -> None:
+def test_messages_of_one_client_arrive_in_order(clients: list[redis.Redis], is_pipelined: bool) -> None:
     script = ("EVAL", "return redis.call('PUBLISH', 'order', ARGV[1])", 1)
     for publisher, receiver in ((0, 1), (3, 2)):
-        client = cluster.clients[publisher]
-        with cluster.clients[receiver].pubsub() as subscriber:
+        client = clients[publisher]
+        with clients[receiver].pubsub() as subscriber:
             confirm(subscriber, "subscribe", "order")
             sender = client.pipeline(transaction=False) if is_pipelined else client
             for number in range(0, 300, 2):
@@ -102,17 +82,19 @@ def test_messages_of_one_client_arrive_in_order(cluster: Cluster, is_pipelined: 
             confirm(subscriber, "unsubscribe", "order")
 
 
-def test_subscriptions_that_exceed_a_small_frame_reach_all_members(cluster: Cluster) -> None:
+def test_subscriptions_that_exceed_a_small_frame_reach_all_members(clients: list[redis.Redis]) -> None:
     channels = [*(f"{number:0200}" for number in range(1000)), "x" * 100_000]
-    with cluster.clients[0].pubsub() as subscriber:
+    with clients[0].pubsub() as subscriber:
         subscriber.subscribe(*channels)
         subscriber.get_message(timeout=PATIENCE_SECONDS)
-        for client in cluster.clients:
+        for client in clients:
             assert {count for _, count in client.pubsub_numsub(*channels)} == {1}
 
 
-def test_pipeline_with_a_subscription_keeps_its_order_and_sees_its_own_events(cluster: Cluster) -> None:
-    cluster.clients[0].config_set("notify-keyspace-events", "K$")
+def test_pipeline_with_a_subscription_keeps_its_order_and_sees_its_own_events(
+    cluster: ProcessCluster, clients: list[redis.Redis]
+) -> None:
+    clients[0].config_set("notify-keyspace-events", "K$")
     for member in cluster.members:
         with client_of(member, protocol=3) as client:
             connection = client.connection_pool.get_connection()
@@ -124,44 +106,44 @@ def test_pipeline_with_a_subscription_keeps_its_order_and_sees_its_own_events(cl
                 assert sorted(replies[2:], key=len) == [b"OK", [b"message", channel.encode(), b"set"]]
 
 
-def test_loaded_function_runs_on_every_node(cluster: Cluster) -> None:
-    for number, one, other in cluster.rounds():
+def test_loaded_function_runs_on_every_node(clients: list[redis.Redis]) -> None:
+    for number, one, other in rounds(clients):
         one.function_load(library(number), replace=True)
         assert {client.fcall("f", 1, key) for client in (one, other) for key in KEYS[:6]} == {b"%d" % number}
-    cluster.clients[3].function_delete("lib")
-    assert [client.function_list() for client in cluster.clients] == [[]] * len(cluster.clients)
+    clients[3].function_delete("lib")
+    assert [client.function_list() for client in clients] == [[]] * len(clients)
 
 
 @pytest.mark.parametrize("library_bytes", [0, 200_000])
-def test_changed_user_applies_at_every_member(cluster: Cluster, library_bytes: int) -> None:
+def test_changed_user_applies_at_every_member(cluster: ProcessCluster, clients: list[redis.Redis], library_bytes: int) -> None:
     # A large library makes the state that proxies receive exceed a small frame.
-    cluster.clients[0].function_load(library("", library_bytes), replace=True)
-    for number, one, other in cluster.rounds():
+    clients[0].function_load(library("", library_bytes), replace=True)
+    for number, one, other in rounds(clients):
         one.execute_command("ACL", "SETUSER", "app", "reset", "on", f">{number}", "+@all")
-        with client_of(cluster.members[cluster.clients.index(other)], username="app", password=str(number)) as client:
+        with client_of(cluster.members[clients.index(other)], username="app", password=str(number)) as client:
             assert client.acl_whoami() == "app"
         assert one.acl_deluser("app") == 1
         assert other.acl_users() == ["default"]
-    cluster.clients[0].function_flush()
+    clients[0].function_flush()
 
 
-def test_stores_and_scripts_change_at_every_member(cluster: Cluster) -> None:
+def test_stores_and_scripts_change_at_every_member(clients: list[redis.Redis]) -> None:
     # Other tests share the cluster.
-    cluster.clients[0].script_flush()
-    for number, one, other in cluster.rounds():
+    clients[0].script_flush()
+    for number, one, other in rounds(clients):
         one.execute_command("HYPERCACHE.STORE", "CREATE", "books")
         assert b"books" in other.execute_command("HYPERCACHE.STORE", "LIST")
         one.execute_command("HYPERCACHE.STORE", "DROP", "books")
         assert b"books" not in other.execute_command("HYPERCACHE.STORE", "LIST")
         digest = one.script_load(f"return {number}")
-        assert [client.info("memory")["number_of_cached_scripts"] for client in cluster.clients[:3]] == [1, 1, 1]
+        assert [client.info("memory")["number_of_cached_scripts"] for client in clients[:3]] == [1, 1, 1]
         one.script_flush()
         assert other.script_exists(digest) == [False]
 
 
-def test_flush_empties_near_caches(cluster: Cluster) -> None:
-    proxy = cluster.clients[-1]
-    for client in cluster.clients * 3:
+def test_flush_empties_near_caches(clients: list[redis.Redis]) -> None:
+    proxy = clients[-1]
+    for client in clients * 3:
         for key in KEYS:
             proxy.set(key, "x")
             assert proxy.get(key) == b"x"
@@ -172,32 +154,31 @@ def test_flush_empties_near_caches(cluster: Cluster) -> None:
             assert set(pipeline.execute()) == {None}
 
 
-def test_config_set_applies_to_every_member_unless_it_is_per_machine(cluster: Cluster) -> None:
-    for number, one, other in cluster.rounds():
+def test_config_set_applies_to_every_member_unless_it_is_per_machine(clients: list[redis.Redis]) -> None:
+    for number, one, other in rounds(clients):
         with one.pipeline(transaction=bool(number % 2)) as pipeline:
             pipeline.execute_command("CONFIG", "SET", "hash-max-ziplist-entries", number, "slowlog-max-len", 1000 + number)
             assert pipeline.execute() == [b"OK"]
         assert other.config_get("hash-max-listpack-entries") == {"hash-max-listpack-entries": str(number)}
         assert other.config_get("slowlog-max-len") != {"slowlog-max-len": str(1000 + number)}
-    cluster.clients[3].config_set("notify-keyspace-events", "Ex")
-    with cluster.clients[1].pubsub() as subscriber:
+    clients[3].config_set("notify-keyspace-events", "Ex")
+    with clients[1].pubsub() as subscriber:
         confirm(subscriber, "subscribe", "__keyevent@0__:expired")
         for key in KEYS:
-            cluster.clients[0].set(key, "x", px=1)
+            clients[0].set(key, "x", px=1)
         assert {subscriber.get_message(timeout=MESSAGE_SECONDS)["data"].decode() for _ in KEYS} == set(KEYS)
 
 
 @pytest.mark.parametrize("command", [("FLUSHALL",), ("ACL", "SETUSER", "late"), ("CONFIG", "SET", "maxmemory-samples", 7)])
-def test_stopped_node_only_delays_the_reply(cluster: Cluster, command: tuple[Any, ...]) -> None:
-    first, _, last = cluster.clients[:3]
-    stopped = cluster.members[2].process
-    stopped.send_signal(signal.SIGSTOP)
+def test_stopped_node_only_delays_the_reply(cluster: ProcessCluster, clients: list[redis.Redis], command: tuple[Any, ...]) -> None:
+    first, _, last = clients[:3]
+    cluster.pause(3)
     try:
         first.execute_command(*command)
         with first.pubsub() as subscriber:
             confirm(subscriber, "subscribe", "news")
     finally:
-        stopped.send_signal(signal.SIGCONT)
+        cluster.resume(3)
     for query in (("ACL", "USERS"), ("CONFIG", "GET", "maxmemory-samples")):
         wait_until(lambda query=query: last.execute_command(*query) == first.execute_command(*query), what="its catching up")
     wait_until(lambda: b"cluster_size:3" in first.execute_command("CLUSTER", "INFO"), what="its return")
@@ -238,10 +219,10 @@ def test_config_set_survives_a_restart_until_the_file_is_edited_or_it_is_reset(t
         node.kill()
 
 
-def test_switched_sharding_applies_at_every_member(cluster: Cluster) -> None:
-    for number, one, _ in cluster.rounds():
+def test_switched_sharding_applies_at_every_member(clients: list[redis.Redis]) -> None:
+    for number, one, _ in rounds(clients):
         unsharded = 1 - number % 2
         assert one.execute_command("HYPERCACHE.STORE", "SET", 9, "SHARDING", "off" if unsharded else "on") == b"OK"
-        for other in cluster.clients:
+        for other in clients:
             facts = other.execute_command("HYPERCACHE.STORE", "INFO", 9)
             assert facts[facts.index(b"unsharded") + 1] == unsharded

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from tests.conftest import NodeProcess, wait_until
-from tests.process.test_cluster_wide import KEYS, Cluster, client_of
-from tests.process.test_proxy import ProxyProcess
+from tests.harness.processes import ProcessCluster
+from tests.process.test_cluster_wide import KEYS, client_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -20,26 +19,21 @@ DATABASES = {"async": 1, "quorum": 2, "raft": 3}
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"))
-    try:
-        for _ in range(3):
-            last = cluster.add(NodeProcess, "--set=cluster.sharding=on", "--set=persistence.mode=log", "--set=persistence.fsync=no")
-        wait_until(lambda: b"cluster_size:3" in last.execute_command("CLUSTER", "INFO"), what="slots for all nodes")
-        cluster.add(ProxyProcess, "--set", "proxy.near_cache=1mb")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with ProcessCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.form("cluster.sharding=on", "persistence.mode=log", "persistence.fsync=no")
+        cluster.wait(lambda: b"cluster_size:3" in cluster.ask(3, "CLUSTER", "INFO"))
+        cluster.add("proxy.near_cache=1mb", role="proxy")
         for level in ("quorum", "raft"):
-            last.execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
-            last.execute_command("HYPERCACHE.STORE", "MAP", DATABASES[level], level)
+            assert cluster.ask(3, "HYPERCACHE.STORE", "CREATE", level, "LEVEL", level) == b"OK"
+            assert cluster.ask(3, "HYPERCACHE.STORE", "MAP", DATABASES[level], level) == b"OK"
         yield cluster
-    finally:
-        for member in cluster.members:
-            member.kill()
-        for client in cluster.clients:
-            client.close()
 
 
 @pytest.mark.parametrize("level", DATABASES)
-def test_waitaof_confirms_writes_on_every_node_although_the_logs_never_sync_by_themselves(cluster: Cluster, level: str) -> None:
+def test_waitaof_confirms_writes_on_every_node_although_the_logs_never_sync_by_themselves(
+    cluster: ProcessCluster, level: str
+) -> None:
     for node in cluster.members[:3]:
         with client_of(node, db=DATABASES[level]) as client:
             for key in KEYS:
@@ -50,11 +44,11 @@ def test_waitaof_confirms_writes_on_every_node_although_the_logs_never_sync_by_t
 
 
 @pytest.mark.parametrize("level", DATABASES)
-def test_database_rules_apply_on_every_node_and_proxy(cluster: Cluster, level: str) -> None:
+def test_database_rules_apply_on_every_node_and_proxy(cluster: ProcessCluster, clients: list[redis.Redis], level: str) -> None:
     number = DATABASES[level]
-    cluster.clients[0].mset(dict.fromkeys(KEYS, "secret"))
-    cluster.clients[3].execute_command("ACL", "SETUSER", level, "on", "nopass", "~*", "+@all", f"db={number}")
-    for member, admin in zip(cluster.members, cluster.clients, strict=True):
+    clients[0].mset(dict.fromkeys(KEYS, "secret"))
+    clients[3].execute_command("ACL", "SETUSER", level, "on", "nopass", "~*", "+@all", f"db={number}")
+    for member, admin in zip(cluster.members, clients, strict=True):
         with client_of(member, username=level, password="x", single_connection_client=True) as client:
             for key in KEYS[:6]:
                 # This fills the near cache.
@@ -72,8 +66,8 @@ def test_database_rules_apply_on_every_node_and_proxy(cluster: Cluster, level: s
                     client.execute_command(*denied)
 
 
-def test_forwarded_command_is_recorded_once_by_the_node_that_runs_it(cluster: Cluster) -> None:
-    *nodes, proxy = cluster.clients
+def test_forwarded_command_is_recorded_once_by_the_node_that_runs_it(clients: list[redis.Redis]) -> None:
+    *nodes, proxy = clients
     proxy.set("large", b"x" * (2 << 20))
     nodes[0].get("large")
     for kind in ("large-request", "large-reply"):
