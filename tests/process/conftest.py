@@ -28,3 +28,9 @@ def clients(cluster: ProcessCluster) -> Iterator[list[redis.Redis]]:
     """Yield a RESP2 client of each member."""
     with ExitStack() as stack:
         yield [stack.enter_context(member.client(protocol=2)) for member in cluster.members]
+
+
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import struct
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -15,7 +14,8 @@ import redis
 from hypercache.slots import slot_of
 from hypercache.values.crc64 import crc64
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
-from tests.process.test_unsharded_stores import Cluster, client_of
+from tests.harness.processes import ProcessCluster
+from tests.process.test_unsharded_stores import client_of, start_with_proxy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,36 +33,30 @@ return 'done'
 DEBUG = "resp.debug_command=yes"
 
 
-def start(directory: Path, stack: ExitStack, *settings: str, tls: bool = True) -> Cluster:
-    cluster = Cluster(directory, stack, [DEBUG, *settings], tls=tls)
+def start(directory: Path, stack: ExitStack, *settings: str, tls: bool = True) -> ProcessCluster:
+    cluster = start_with_proxy(directory, stack, [DEBUG, *settings], tls=tls)
     for node in cluster.nodes:
         wait_until(lambda node=node: len(set(primaries_known_to(node).values())) == len(cluster.nodes))
     return cluster
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with ExitStack() as stack:
         yield start(tmp_path_factory.mktemp("busy"), stack)
 
 
 @pytest.fixture
-def cluster(shared: Cluster) -> Iterator[Cluster]:
+def cluster(shared: ProcessCluster) -> Iterator[ProcessCluster]:
     """Yield a cluster in which no node may be marked down."""
     before = failovers(shared)
     yield shared
     assert failovers(shared) == before
-    for node in (*shared.nodes, shared.proxy):
+    for node in shared.members:
         assert "Traceback" not in node.log.read_text()
 
 
-@pytest.fixture
-def stack() -> Iterator[ExitStack]:
-    with ExitStack() as stack:
-        yield stack
-
-
-def failovers(cluster: Cluster) -> int:
+def failovers(cluster: ProcessCluster) -> int:
     return sum(node.log.read_text().count(" is down (") for node in cluster.nodes)
 
 
@@ -94,7 +88,7 @@ def sorted_set_dump(members: int) -> bytes:
     return body + struct.pack("<Q", crc64(body))
 
 
-def test_a_command_of_10_seconds_succeeds_and_other_clients_wait_for_it(cluster: Cluster) -> None:
+def test_a_command_of_10_seconds_succeeds_and_other_clients_wait_for_it(cluster: ProcessCluster) -> None:
     primary, other, _ = cluster.nodes
     key = key_of(primary, "sleep")
     with ThreadPoolExecutor(5) as pool:
@@ -109,7 +103,7 @@ def test_a_command_of_10_seconds_succeeds_and_other_clients_wait_for_it(cluster:
                 return {client.dbsize() for _ in iter(slow.done, True)}
 
         sizes = pool.submit(count_keys_until_done)
-        counters = [pool.submit(count_until_done, member) for member in (primary, other, cluster.proxy)]
+        counters = [pool.submit(count_until_done, member) for member in (primary, other, cluster.proxies[0])]
         assert slow.result() == [b"OK", True]
         total = sum(each.result() for each in counters)
         assert sizes.result()
@@ -117,7 +111,7 @@ def test_a_command_of_10_seconds_succeeds_and_other_clients_wait_for_it(cluster:
         assert run(node, ("MGET", key, f"{key}n")) == [[b"v", b"%d" % total]]
 
 
-def test_a_large_sorted_set_is_restored_through_another_node(cluster: Cluster) -> None:
+def test_a_large_sorted_set_is_restored_through_another_node(cluster: ProcessCluster) -> None:
     key = key_of(cluster.nodes[1], "restore")
     assert run(cluster.nodes[2], ("RESTORE", key, 0, sorted_set_dump(1_000_000)), ("WAIT", 2, 0)) == [b"OK", 2]
     for node in cluster.nodes:
@@ -126,7 +120,7 @@ def test_a_large_sorted_set_is_restored_through_another_node(cluster: Cluster) -
 
 
 @pytest.mark.parametrize("level", ["quorum", "raft"])
-def test_a_slow_command_succeeds_at_the_other_levels(cluster: Cluster, level: str) -> None:
+def test_a_slow_command_succeeds_at_the_other_levels(cluster: ProcessCluster, level: str) -> None:
     run(cluster.nodes[0], ("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level))
     for node in cluster.nodes:
         assert run(node, ("DEBUG", "SLEEP", 3), ("INCR", "{s}n"), transaction=True, store=level)[0] == b"OK"
@@ -134,13 +128,13 @@ def test_a_slow_command_succeeds_at_the_other_levels(cluster: Cluster, level: st
 
 
 @pytest.mark.parametrize("through", ["node", "proxy"])
-def test_a_script_of_9_seconds_succeeds_through_another_member(cluster: Cluster, through: str) -> None:
+def test_a_script_of_9_seconds_succeeds_through_another_member(cluster: ProcessCluster, through: str) -> None:
     with client_of(cluster.nodes[0]) as client:
         client.execute_command("HYPERCACHE.STORE", "SET", "db1", "SHARDING", "off")
     before = [node.log.read_text().count("the script runs") for node in cluster.nodes]
-    run(cluster.proxy, ("EVAL", SLOW_SCRIPT, 1, "probe", -1), store="1")
+    run(cluster.proxies[0], ("EVAL", SLOW_SCRIPT, 1, "probe", -1), store="1")
     others = [node for node, ran in zip(cluster.nodes, before, strict=True) if node.log.read_text().count("the script runs") == ran]
-    member = others[0] if through == "node" else cluster.proxy
+    member = others[0] if through == "node" else cluster.proxies[0]
     assert run(member, ("EVAL", SLOW_SCRIPT, 1, through, 9), ("GET", through), store="1") == [b"done", b"v"]
 
 
@@ -171,11 +165,11 @@ def test_a_freeze_during_slow_work_causes_a_failover_and_no_ok(tmp_path: Path, s
     with ThreadPoolExecutor() as pool:
         slow = pool.submit(run, primary, *commands, transaction=work == "command")
         wait_until(lambda: "the script runs" in primary.log.read_text())
-        primary.process.send_signal(signal.SIGSTOP)
+        primary.pause()
         try:
             wait_until(lambda: failovers(cluster))
             assert run(other, ("GET", key)) == [None]
         finally:
-            primary.process.send_signal(signal.SIGCONT)
+            primary.resume()
         with pytest.raises(redis.ConnectionError):
             slow.result(PATIENCE_SECONDS)

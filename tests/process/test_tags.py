@@ -9,7 +9,8 @@ import pytest
 import redis
 
 from tests.conftest import free_port, wait_until
-from tests.process.test_unsharded_stores import Cluster, StorageProcess, client_of, stack  # noqa: F401 - a fixture
+from tests.process.test_unsharded_stores import client_of, start_with_proxy
+from tests.storage_tier.tiers import StorageProcess
 from tests.transfer.data import hypercache
 
 if TYPE_CHECKING:
@@ -59,8 +60,8 @@ def entries(member: NodeProcess) -> int:
         return int(client.info("memory")["number_of_tag_entries"])
 
 
-def test_tags_survive_a_kill_a_restart_and_a_backup(tmp_path: Path, stack: contextlib.ExitStack) -> None:  # noqa: F811
-    cluster = Cluster(tmp_path, stack, ["persistence.mode=log", "persistence.fsync=always"], tls=True)
+def test_tags_survive_a_kill_a_restart_and_a_backup(tmp_path: Path, stack: contextlib.ExitStack) -> None:
+    cluster = start_with_proxy(tmp_path, stack, ["persistence.mode=log", "persistence.fsync=always"], tls=True)
     first, second, third = nodes = cluster.nodes
     for store in STORES:
         if store != "default":
@@ -68,8 +69,8 @@ def test_tags_survive_a_kill_a_restart_and_a_backup(tmp_path: Path, stack: conte
         fill(second, store)
     wait_until(lambda: [entries(node) for node in nodes] == [6 * COUNT] * 3, what="an index on each replica")
     for store in STORES:
-        assert run(cluster.proxy, store, ("GET", "k10"), ("GET", "k10")) == [b"10"] * 2
-        assert run(cluster.proxy, store, ("HYPERCACHE.TAG", "INVALIDATE", "t0"), ("GET", "k10")) == [COUNT // 5, None]
+        assert run(cluster.proxies[0], store, ("GET", "k10"), ("GET", "k10")) == [b"10"] * 2
+        assert run(cluster.proxies[0], store, ("HYPERCACHE.TAG", "INVALIDATE", "t0"), ("GET", "k10")) == [COUNT // 5, None]
         assert invalidate(third, store, "t1", "STALE", 600_000) == COUNT // 5
         assert all(0 < ttl <= 600 for ttl in run(first, store, ("TTL", "k1"), ("TTL", "k11")))
     script = "redis.call('INCR', KEYS[1]) return redis.call('HYPERCACHE.TAG', 'LIST', KEYS[1])"
@@ -85,10 +86,8 @@ def test_tags_survive_a_kill_a_restart_and_a_backup(tmp_path: Path, stack: conte
 
     # One node restarts from a snapshot, and the others from their logs.
     run(first, "default", ("SAVE",))
-    for node in nodes:
-        node.kill()
-    for node in nodes:
-        node.start()
+    cluster.kill(1, 2, 3)
+    cluster.start(1, 2, 3)
     for node in nodes:
         node.wait_ready()
     for store in STORES:
@@ -107,9 +106,7 @@ def test_tags_survive_a_kill_a_restart_and_a_backup(tmp_path: Path, stack: conte
 
 
 def test_an_invalidation_covers_keys_that_only_the_storage_tier_has(
-    start_node: Callable[..., NodeProcess],
-    tmp_path: Path,
-    stack: contextlib.ExitStack,  # noqa: F811
+    start_node: Callable[..., NodeProcess], tmp_path: Path, stack: contextlib.ExitStack
 ) -> None:
     node = start_node("--set", "persistence.mode=storage", listen=str(free_port()))
     tier = StorageProcess(tmp_path / "tier", "--listen", str(free_port()), "--admin", "off", "--join", node.cluster)

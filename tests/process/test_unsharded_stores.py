@@ -12,51 +12,24 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.certificates import CLUSTER, TestAuthority
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
-from tests.process.test_proxy import ProxyProcess
-from tests.storage_tier.tiers import StorageProcess
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
+from tests.harness.processes import ProcessCluster
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 
-class Cluster:
-    """Three nodes that keep their ports across restarts, and a proxy with a near cache."""
-
-    def __init__(self, directory: Path, stack: ExitStack, settings: list[str], *, tls: bool) -> None:
-        self._directory = directory
-        self._stack = stack
-        self._authority = TestAuthority(directory) if tls else None
-        self._members: list[NodeProcess] = []
-        self.nodes = [self._start(NodeProcess, settings) for _ in range(3)]
-        if "persistence.mode=storage" in settings:
-            self._start(StorageProcess, [])
-        self.proxy = self._start(ProxyProcess, ["proxy.near_cache=1mb"])
-
-    def _start(self, kind: type[NodeProcess], settings: list[str]) -> NodeProcess:
-        number = len(self._members) + 1
-        options = ["--listen", str(free_port()), "--admin", "off", *(("--join", self._members[0].cluster) if self._members else ())]
-        if kind is not StorageProcess:
-            options += ["--resp", str(free_port())]
-            settings = [*settings, "resp_cluster.listen=0"] if kind is NodeProcess else settings
-        if self._authority is not None:
-            files = self._authority.node(number)
-            settings = [
-                *settings,
-                f"node.id={number}",
-                f"cluster.id={CLUSTER}",
-                f"cluster_tls.certificate={files.certificate}",
-                f"cluster_tls.key={files.key}",
-                f"cluster_tls.ca={files.ca}",
-            ]
-        member = kind(self._directory / str(number), *options, *(part for each in settings for part in ("--set", each)))
-        self._stack.callback(member.kill)
-        self._members.append(member.wait_ready())
-        return member
+def start_with_proxy(directory: Path, stack: ExitStack, settings: list[str], *, tls: bool) -> ProcessCluster:
+    """Start three nodes, a storage node if they need one, and a proxy with a near cache."""
+    cluster = stack.enter_context(ProcessCluster(directory, tls=tls))
+    for _ in range(3):
+        cluster.add(*settings, "resp_cluster.listen=0")
+    if "persistence.mode=storage" in settings:
+        cluster.add(role="storage")
+    cluster.add("proxy.near_cache=1mb", role="proxy")
+    return cluster
 
 
 def client_of(member: NodeProcess) -> redis.Redis:
@@ -80,12 +53,6 @@ def transfer(member: NodeProcess, stop: Event) -> int:
     return count
 
 
-@pytest.fixture
-def stack() -> Iterator[ExitStack]:
-    with ExitStack() as opened:
-        yield opened
-
-
 @pytest.mark.parametrize(
     ("mode", "fsync", "tls"),
     [
@@ -97,15 +64,15 @@ def stack() -> Iterator[ExitStack]:
     ],
 )
 def test_restarts_cause_no_error_and_lose_nothing(tmp_path: Path, stack: ExitStack, mode: str, fsync: str, tls: bool) -> None:
-    cluster = Cluster(tmp_path, stack, [f"persistence.mode={mode}", f"persistence.fsync={fsync}"], tls=tls)
-    proxy: Any = stack.enter_context(client_of(cluster.proxy))
-    assert not is_unsharded(cluster.proxy)
+    cluster = start_with_proxy(tmp_path, stack, [f"persistence.mode={mode}", f"persistence.fsync={fsync}"], tls=tls)
+    proxy: Any = stack.enter_context(client_of(cluster.proxies[0]))
+    assert not is_unsharded(cluster.proxies[0])
     count = 0
     for node in cluster.nodes:
         stop = Event()
         with ThreadPoolExecutor(3) as pool:
             # The first of these transactions unshards the store.
-            loads = [pool.submit(transfer, each, stop) for each in (cluster.proxy, *cluster.nodes) if each is not node]
+            loads = [pool.submit(transfer, each, stop) for each in (cluster.proxies[0], *cluster.nodes) if each is not node]
             try:
                 wait_until(lambda: int(proxy.get("credit") or 0) > count + 10 or any(each.done() for each in loads))  # noqa: B023
                 node.terminate()
@@ -118,12 +85,8 @@ def test_restarts_cause_no_error_and_lose_nothing(tmp_path: Path, stack: ExitSta
     assert all(map(is_unsharded, cluster.nodes))
     if mode == "none":
         return
-    for node in cluster.nodes:
-        node.process.terminate()
-    for node in cluster.nodes:
-        node.process.wait(PATIENCE_SECONDS)
-    for node in cluster.nodes:
-        node.start()
+    cluster.stop(1, 2, 3)
+    cluster.start(1, 2, 3)
     for node in cluster.nodes:
         node.wait_ready()
     with client_of(cluster.nodes[1]) as client:
