@@ -212,6 +212,12 @@ class NodeProcess:
         return self.process.wait(PATIENCE_SECONDS)
 
 
+class ProxyProcess(NodeProcess):
+    """A proxy in its own process."""
+
+    role = "proxy"
+
+
 @pytest.fixture
 def start_node(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
     """Return a function that starts nodes. They are killed when the test ends."""

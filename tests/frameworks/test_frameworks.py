@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from tests.certificates import TestAuthority
-from tests.conftest import NodeProcess, program
+from tests.conftest import NodeProcess, ProxyProcess, program
 from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js, needs_python
 
 PYTHON_CASES = [
@@ -30,10 +30,6 @@ NOT_APPLICABLE = {
 }
 
 pytestmark = pytest.mark.ecosystem
-
-
-class ProxyProcess(NodeProcess):
-    role = "proxy"
 
 
 class Server(NamedTuple):

@@ -10,8 +10,9 @@ import pytest
 import redis
 
 from tests.conftest import wait_until
+from tests.harness.processes import ProcessCluster
 from tests.process.test_many_blocked_clients import Crowd
-from tests.process.test_proxy import Cluster, client_of, session_of
+from tests.process.test_proxy import client_of, proxied_cluster, session_of
 from tests.routing.test_fill_leases import FETCH, decoded
 
 if TYPE_CHECKING:
@@ -27,15 +28,13 @@ LONG_MS = 60_000
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 8 * CLIENTS_COUNT)), hard))
-    started = Cluster()
     try:
-        started.start(tmp_path_factory.mktemp("leases"))
-        yield started
+        with proxied_cluster(tmp_path_factory.mktemp("leases")) as cluster:
+            yield cluster
     finally:
-        started.kill()
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
@@ -74,8 +73,8 @@ def expire(client: redis.Redis) -> None:
 
 
 @pytest.mark.parametrize("through", ["nodes", "proxies"])
-def test_a_hot_key_is_filled_once_per_expiry(cluster: Cluster, through: str) -> None:
-    servers = cluster.nodes if through == "nodes" else [cluster.plain, cluster.near]
+def test_a_hot_key_is_filled_once_per_expiry(cluster: ProcessCluster, through: str) -> None:
+    servers = cluster.nodes if through == "nodes" else cluster.proxies
     with ExitStack() as stack, client_of(cluster.nodes[0]) as client:
         counts = [len(range(i, CLIENTS_COUNT, len(servers))) for i in range(len(servers))]
         crowds = [stack.enter_context(Crowd(server.resp_port, count)) for server, count in zip(servers, counts, strict=True)]
@@ -89,9 +88,9 @@ def test_a_hot_key_is_filled_once_per_expiry(cluster: Cluster, through: str) -> 
 
 
 @pytest.mark.parametrize("invalidation", ["DEL {}", "UNLINK other {}", "FLUSHALL", "HYPERCACHE.TAG INVALIDATE tag"])
-def test_a_fill_that_started_before_an_invalidation_never_lands(cluster: Cluster, invalidation: str) -> None:
+def test_a_fill_that_started_before_an_invalidation_never_lands(cluster: ProcessCluster, invalidation: str) -> None:
     with ExitStack() as stack:
-        clients = [stack.enter_context(client_of(each)) for each in (*cluster.nodes, cluster.plain, cluster.near)]
+        clients = [stack.enter_context(client_of(each)) for each in cluster.members]
         for number in range(2 * len(clients) ** 2):
             filler, writer = clients[number % len(clients)], clients[number // len(clients) % len(clients)]
             key = f"{invalidation[:3]}:{number}"

@@ -6,6 +6,7 @@ import json
 import signal
 import subprocess
 import sys
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,7 +15,8 @@ from urllib.request import urlopen
 import pytest
 import redis
 
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, program, wait_until
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, program, wait_until
+from tests.harness.processes import ProcessCluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -22,71 +24,34 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 NODES_COUNT = 3
 KEYS_COUNT = 1000
+PLAIN, NEAR = 4, 5
 
 
-class ProxyProcess(NodeProcess):
-    """A real proxy."""
+@contextmanager
+def proxied_cluster(directory: Path) -> Iterator[ProcessCluster]:
+    """Run three nodes and two proxies: `PLAIN` only forwards, and `NEAR` has a near cache."""
+    with ProcessCluster(directory) as cluster:
+        cluster.form()
+        cluster.add(role="proxy")
+        cluster.add("proxy.near_cache=1mb", "proxy.near_cache_max_age=3600", "proxy.filters=true", role="proxy")
+        cluster.wait(lambda: all(map(knows_all_nodes, cluster.proxies)))
+        yield cluster
 
-    role = "proxy"
 
-
-class Cluster:
-    """Three nodes and two proxies: one with a near cache, and one that only forwards.
-
-    Attributes:
-        nodes: the nodes.
-        plain, near: the proxies.
-    """
-
-    plain: NodeProcess
-    near: NodeProcess
-
-    def __init__(self) -> None:
-        self.nodes: list[NodeProcess] = []
-        self._processes: list[NodeProcess] = []
-
-    def start(self, directory: Path) -> None:
-        """Start everything, and wait until all know each other."""
-        join = f"127.0.0.1:{free_port()}"
-        for number in range(NODES_COUNT):
-            listen = ["--listen", join.rpartition(":")[2]] if not number else ["--listen", "0", "--join", join]
-            node = NodeProcess(directory / f"node{number}", "--resp", "0", "--admin", "off", *listen)
-            self.nodes.append(self._started(node))
-        shared = ("--resp", "0", "--listen", "0", "--admin", "0", "--join", join)
-        self.plain = self._started(ProxyProcess(directory / "plain", *shared))
-        near = ("--set", "proxy.near_cache=1mb", "--set", "proxy.near_cache_max_age=3600", "--set", "proxy.filters=true")
-        self.near = self._started(ProxyProcess(directory / "near", *shared, *near))
-        for proxy in (self.plain, self.near):
-            wait_until(partial(self.is_whole, proxy), what="a proxy that knows all nodes")
-
-    def _started(self, process: NodeProcess) -> NodeProcess:
-        self._processes.append(process)
-        return process.wait_ready()
-
-    def is_whole(self, proxy: NodeProcess) -> bool:
-        """Return whether a proxy is linked to all nodes, and they all hold slots."""
-        with client_of(proxy) as client:
-            members = client.execute_command("HYPERCACHE.NODE", "LIST")
-            facts = [dict(zip(each[::2], each[1::2], strict=True)) for each in members]
-            holding = [each for each in facts if each[b"slots"]]
-            linked = client.info("replication")["hypercache_linked_members"]
-            return len(holding) == NODES_COUNT and linked >= NODES_COUNT
-
-    def kill(self) -> None:
-        """Kill all processes."""
-        for each in self._processes:
-            if each.process.poll() is None:
-                each.kill()
+def knows_all_nodes(proxy: NodeProcess) -> bool:
+    """Return whether a proxy is linked to all nodes, and they all hold slots."""
+    with client_of(proxy) as client:
+        members = client.execute_command("HYPERCACHE.NODE", "LIST")
+        facts = [dict(zip(each[::2], each[1::2], strict=True)) for each in members]
+        holding = [each for each in facts if each[b"slots"]]
+        linked = client.info("replication")["hypercache_linked_members"]
+        return len(holding) == NODES_COUNT and linked >= NODES_COUNT
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = Cluster()
-    try:
-        made.start(tmp_path_factory.mktemp("proxied"))
-        yield made
-    finally:
-        made.kill()
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with proxied_cluster(tmp_path_factory.mktemp("proxied")) as cluster:
+        yield cluster
 
 
 def client_of(node: NodeProcess, protocol: int = 2) -> redis.Redis:
@@ -104,9 +69,9 @@ def are_there(client: redis.Redis, keys: list[str]) -> bool:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-@pytest.mark.parametrize("name", ["plain", "near"])
-def test_a_proxy_is_one_server_with_all_the_keys(cluster: Cluster, name: str, protocol: int) -> None:
-    with client_of(getattr(cluster, name), protocol) as client:
+@pytest.mark.parametrize("proxy", [PLAIN, NEAR], ids=["plain", "near"])
+def test_a_proxy_is_one_server_with_all_the_keys(cluster: ProcessCluster, proxy: int, protocol: int) -> None:
+    with client_of(cluster.node(proxy), protocol) as client:
         client.flushall()
         with client.pipeline(transaction=False) as pipe:
             for number in range(KEYS_COUNT):
@@ -127,8 +92,8 @@ def test_a_proxy_is_one_server_with_all_the_keys(cluster: Cluster, name: str, pr
         assert client.get("k1") is None
 
 
-def test_redis_benchmark_works_through_a_proxy(cluster: Cluster) -> None:
-    command = [program("redis-benchmark", "redis-tools"), "-p", str(cluster.plain.resp_port), "-n", "5000", "-P", "16", "-q"]
+def test_redis_benchmark_works_through_a_proxy(cluster: ProcessCluster) -> None:
+    command = [program("redis-benchmark", "redis-tools"), "-p", str(cluster.node(PLAIN).resp_port), "-n", "5000", "-P", "16", "-q"]
     result = subprocess.run(
         [*command, "-t", "ping,set,get,incr,mset"], capture_output=True, text=True, check=True, timeout=PATIENCE_SECONDS
     )
@@ -136,11 +101,11 @@ def test_redis_benchmark_works_through_a_proxy(cluster: Cluster) -> None:
     assert "rror" not in result.stdout + result.stderr
 
 
-def test_named_stores_are_created_selected_and_dropped_through_a_proxy(cluster: Cluster) -> None:
-    with client_of(cluster.plain) as client, client_of(cluster.near) as other:
+def test_named_stores_are_created_selected_and_dropped_through_a_proxy(cluster: ProcessCluster) -> None:
+    with client_of(cluster.node(PLAIN)) as client, client_of(cluster.node(NEAR)) as other:
         for name, level in (("catalog", "async"), ("ledger", "raft")):
             assert client.execute_command("HYPERCACHE.STORE", "CREATE", name, "LEVEL", level) == b"OK"
-            with session_of(cluster.plain) as one, session_of(cluster.near) as two:
+            with session_of(cluster.node(PLAIN)) as one, session_of(cluster.node(NEAR)) as two:
                 assert one.execute_command("SELECT", name)
                 assert one.set("n", 41)
                 assert two.execute_command("SELECT", name)
@@ -156,8 +121,8 @@ def test_named_stores_are_created_selected_and_dropped_through_a_proxy(cluster: 
             client.execute_command("HYPERCACHE.STORE", "DROP", "default")
 
 
-def test_near_cache_is_invalidated_by_a_write_at_a_node(cluster: Cluster) -> None:
-    with client_of(cluster.near) as near, client_of(cluster.nodes[1]) as door:
+def test_near_cache_is_invalidated_by_a_write_at_a_node(cluster: ProcessCluster) -> None:
+    with client_of(cluster.node(NEAR)) as near, client_of(cluster.nodes[1]) as door:
         door.set("hot", "old")
         wait_until(lambda: near.get("hot") == b"old", what="the first value")
         hits = near.info("proxy")["near_hits"]
@@ -169,8 +134,8 @@ def test_near_cache_is_invalidated_by_a_write_at_a_node(cluster: Cluster) -> Non
         wait_until(lambda: near.get("hot") == b"new", what="what was pushed")
 
 
-def test_key_filters_answer_misses_in_the_proxy(cluster: Cluster) -> None:
-    with client_of(cluster.near) as near, client_of(cluster.nodes[0]) as door:
+def test_key_filters_answer_misses_in_the_proxy(cluster: ProcessCluster) -> None:
+    with client_of(cluster.node(NEAR)) as near, client_of(cluster.nodes[0]) as door:
         near.set("there", "x")
         wait_until(lambda: near.info("proxy").get("filters_trusted", 0) >= NODES_COUNT, what="every node's filter")
         filtered = near.info("proxy")["reads_filtered"]
@@ -184,16 +149,16 @@ def test_key_filters_answer_misses_in_the_proxy(cluster: Cluster) -> None:
         wait_until(lambda: near.get("never:2") == b"soon", what="what another door has written")
 
 
-def test_proxy_reports_its_stats(cluster: Cluster) -> None:
-    with client_of(cluster.plain) as client:
+def test_proxy_reports_its_stats(cluster: ProcessCluster) -> None:
+    with client_of(cluster.node(PLAIN)) as client:
         client.set("k", "v")
         assert client.info("proxy")["commands_sent"] >= 1
         assert client.info("cluster")["cluster_enabled"] == 0
-    with urlopen(f"http://{cluster.plain.admin}/stats") as answer:
+    with urlopen(f"http://{cluster.node(PLAIN).admin}/stats") as answer:
         stats = json.load(answer)
     assert stats["proxy"]["ring_version"] > 0
     assert stats["clients"]["accepted"] > 0
-    with urlopen(f"http://{cluster.plain.admin}/metrics") as answer:
+    with urlopen(f"http://{cluster.node(PLAIN).admin}/metrics") as answer:
         assert b"proxy" in answer.read()
 
 
@@ -206,9 +171,9 @@ def test_a_proxy_without_a_cluster_to_join_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.trial
-def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluster: Cluster) -> None:
+def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluster: ProcessCluster) -> None:
     """Must run last: it stops a shared node and a proxy."""
-    with client_of(cluster.plain) as client:
+    with client_of(cluster.node(PLAIN)) as client:
         keys = [f"alive{number}" for number in range(200)]
         refusals: set[str] = set()
         for key in keys:
@@ -217,7 +182,7 @@ def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluste
             with session_of(node) as copy:
                 copy.readonly()
                 wait_until(partial(are_there, copy, keys), what="all copies")
-        cluster.nodes[2].kill()
+        cluster.kill(3)
 
         def served() -> bool:
             try:
@@ -230,7 +195,7 @@ def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluste
 
         wait_until(served, what="the other nodes' answers")
     assert not refusals
-    assert cluster.plain.terminate() in (0, -signal.SIGTERM)
-    assert "stopped" in cluster.plain.log.read_text()
-    with client_of(cluster.near) as client:
+    assert cluster.node(PLAIN).terminate() in (0, -signal.SIGTERM)
+    assert "stopped" in cluster.node(PLAIN).log.read_text()
+    with client_of(cluster.node(NEAR)) as client:
         wait_until(lambda: client.get(keys[0]) == keys[0].encode())

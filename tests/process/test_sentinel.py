@@ -8,13 +8,9 @@ import pytest
 import redis
 
 from tests.certificates import TestAuthority
-from tests.conftest import NodeProcess, wait_until
+from tests.conftest import ProxyProcess, wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
-
-
-class ProxyProcess(NodeProcess):
-    role = "proxy"
 
 
 def test_a_client_follows_a_failover_with_tls_and_a_separate_sentinel_user(start_node, tmp_path):

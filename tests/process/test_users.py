@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
-from tests.process.test_proxy import ProxyProcess
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, ProxyProcess, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -17,7 +17,7 @@ from hypercache.transfer.connection import Connection, Server, pack
 from hypercache.transfer.rdb_file import Key, RdbReader, parse_entries
 from hypercache.transfer.report import Report
 from hypercache.values import rdb
-from tests.conftest import NodeProcess, wait_until
+from tests.conftest import ProxyProcess, wait_until
 from tests.transfer.data import connect, contents, hypercache
 from tests.transfer.test_cluster import start_cluster
 
@@ -26,10 +26,6 @@ pytestmark = pytest.mark.trial
 ACCOUNTS = 200
 # The stores and the key prefix of each bank. Money stays within a bank, so its balances add up to 0.
 BANKS = [((0, 9), "unsharded"), (("raft",), "raft"), *(((store,), f"{{{store}{i}}}") for store in (3, "quorum") for i in range(4))]
-
-
-class ProxyProcess(NodeProcess):
-    role = "proxy"
 
 
 def opened(port):
