@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import signal
 import sys
 import time
 from pathlib import Path
@@ -14,7 +13,8 @@ from urllib.request import urlopen
 import psutil
 
 from tests.chaos.wires import Wires, owner_of
-from tests.conftest import READY, NodeProcess, free_port
+from tests.conftest import READY
+from tests.harness.processes import Member
 
 if TYPE_CHECKING:
     import random
@@ -50,40 +50,23 @@ async def eventually(condition: Callable[[], Any], seconds: float, what: str, ev
         await asyncio.sleep(every)
 
 
-class ChaosNode(NodeProcess):
-    """A cache node, proxy or storage node with fixed ports and one log file per start.
-
-    Attributes:
-        number: its number in the cluster. Cache nodes count from 0, and others from 100.
-        resp_at: its client port.
-        starts: how often it was started.
-        is_paused: it was sent SIGSTOP.
-    """
+class ChaosNode(Member):
+    """A member behind a relay, with one log file per start. Cache nodes count from 0, and others from 100."""
 
     def __init__(
         self, directory: Path, number: int, relay_port: int, *options: str, role: str = "node", clock: float = 0.0
     ) -> None:
-        self.role = role
         if clock:
             self.twistd = (sys.executable, str(Path(__file__).with_name("skewed.py")), str(clock))
-        self.number = number
-        self.resp_at, self.cluster_at, self.admin_at = free_port(), free_port(), free_port()
         self.starts = 0
-        self.is_paused = False
-        resp = "off" if role == "storage" else str(self.resp_at)
-        ports = ("--resp", resp, "--listen", str(self.cluster_at), "--admin", str(self.admin_at))
         names = ("--advertise", f"127.0.0.1:{relay_port}", "--name", f"n{number}")
         settings = [part for setting in SETTINGS for part in ("--set", setting)]
-        super().__init__(directory, *ports, *names, *settings, *options)
+        super().__init__(directory, number, *names, *settings, *options, role=role)
 
     def start(self) -> None:
         self.starts += 1
         self.log = self.directory / f"log{self.starts}"
         super().start()
-
-    @property
-    def is_alive(self) -> bool:
-        return self.process.poll() is None
 
     @property
     def is_serving(self) -> bool:
@@ -111,14 +94,6 @@ class ChaosNode(NodeProcess):
                 return None
 
         return await asyncio.to_thread(ask) if self.is_serving else None
-
-    def pause(self) -> None:
-        self.is_paused = True
-        self.process.send_signal(signal.SIGSTOP)
-
-    def go_on(self) -> None:
-        self.is_paused = False
-        self.process.send_signal(signal.SIGCONT)
 
     async def stop(self) -> None:
         """Shut the node down gracefully."""

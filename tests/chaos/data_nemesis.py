@@ -122,7 +122,7 @@ class DataNemesis:
         node.pause()
         self.note(f"paused node {node.number}")
         await asyncio.sleep(self._rng.uniform(1.0, OFFLINE_SECONDS))
-        node.go_on()
+        node.resume()
         self.note(f"node {node.number} goes on")
 
     async def cut(self) -> None:

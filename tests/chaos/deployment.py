@@ -161,7 +161,7 @@ class WholeNemesis(DataNemesis):
         node.pause()
         self.note(f"paused storage {node.number}")
         await asyncio.sleep(self._rng.uniform(0.5, OFFLINE_SECONDS))
-        node.go_on()
+        node.resume()
 
     async def _kill_server(self) -> None:
         server = self._whole.server

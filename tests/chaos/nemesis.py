@@ -75,7 +75,7 @@ class Nemesis:
         leader.pause()
         self.note(f"paused node {leader.number}")
         await asyncio.sleep(self._rng.uniform(1.5, 3.0))
-        leader.go_on()
+        leader.resume()
 
     async def _cut_leader(self, *, to: bool, back: bool) -> None:
         leader = await self._cluster.leader()

@@ -138,7 +138,7 @@ class Trial:
             cluster.wires.set(ways, BLOCKED)
         yield
         if kind == "pause":
-            node.go_on()
+            node.resume()
         elif kind == "cut":
             cluster.wires.set(ways, FAIR)
         else:

@@ -93,7 +93,7 @@ def test_a_frozen_node_overwrites_no_acknowledged_write(tmp_path: Path, role: in
             await pushing.open(SOON_SECONDS)
             replies = await pushing.ask_many([*(("RPUSH", key, job) for job in JOBS), ("WAIT", 1, 0)])
             assert replies[-2:] == [1 + len(JOBS), 1]
-            frozen.go_on()
+            frozen.resume()
             assert await late == 2 + len(JOBS)
             await cluster.settled()
             for node in nodes:
@@ -194,7 +194,7 @@ def test_a_leader_that_never_yields_loses_only_its_own_slots(tmp_path: Path) -> 
                 # To its peers this is the same as a Lua pattern match that backtracks, but its length is known.
                 busy.pause()
                 await asyncio.sleep(BUSY_SECONDS)
-                busy.go_on()
+                busy.resume()
                 await cluster.settled()
 
             await assert_served_during(block(), others)

@@ -102,7 +102,7 @@ def test_transfers_keep_their_sum_and_confirmed_ones_survive(tmp_path: Path, fau
             if fault == "kill":
                 await cluster.restart(primary)
             elif fault == "pause":
-                primary.go_on()
+                primary.resume()
             await eventually(lambda: are_in_sync(cluster), SOON_SECONDS, "the return of the primary")
             await bank.progress()
             await bank.stop()

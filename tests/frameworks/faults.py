@@ -25,7 +25,7 @@ async def kill(cluster: ChaosCluster, node: ChaosNode) -> AsyncIterator[None]:
 async def sigstop(cluster: ChaosCluster, node: ChaosNode) -> AsyncIterator[None]:
     node.pause()
     yield
-    node.go_on()
+    node.resume()
 
 
 @contextlib.asynccontextmanager
