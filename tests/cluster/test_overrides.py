@@ -33,7 +33,7 @@ class Link:
 class Member:
     """A member with the cluster-wide parameter `policy` and the local parameter `memory`."""
 
-    def __init__(self, cluster: Cluster, number: int, setting: str | None, now: float) -> None:
+    def __init__(self, cluster: OverridesExchange, number: int, setting: str | None, now: float) -> None:
         self.cluster, self.now, self.policy = cluster, now, setting or "default"
         policy = Parameter("policy", lambda: self.policy, self._set_policy)
         self.parameters = Parameters([policy, Parameter("old-name", policy.read, policy.write, "policy"), Parameter("memory", str)])
@@ -51,7 +51,7 @@ class Member:
         self.cluster.deliver()
 
 
-class Cluster:
+class OverridesExchange:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.in_flight: deque[tuple[Member, Any]] = deque()
@@ -73,11 +73,11 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Cluster:
-    return Cluster(tmp_path)
+def cluster(tmp_path: Path) -> OverridesExchange:
+    return OverridesExchange(tmp_path)
 
 
-def test_value_reaches_members_that_join_later_under_any_name(cluster: Cluster) -> None:
+def test_value_reaches_members_that_join_later_under_any_name(cluster: OverridesExchange) -> None:
     first, second, third = cluster.start(1), cluster.start(2, "own"), cluster.start(3)
     first.set("lru", "OLD-NAME")
     cluster.connect(second, third)
@@ -85,14 +85,14 @@ def test_value_reaches_members_that_join_later_under_any_name(cluster: Cluster) 
     assert (second.policy, third.policy, third.overrides.all()) == ("lru", "lru", {"policy": "lru"})
 
 
-def test_local_parameter_is_neither_shared_nor_reset(cluster: Cluster) -> None:
+def test_local_parameter_is_neither_shared_nor_reset(cluster: OverridesExchange) -> None:
     overrides = cluster.start(1).overrides
     assert not overrides.share(["memory"])
     with pytest.raises(CommandError, match="'memory' is not a cluster-wide parameter"):
         overrides.reset(["policy", "memory"])
 
 
-def test_later_change_wins_after_a_partition(cluster: Cluster) -> None:
+def test_later_change_wins_after_a_partition(cluster: OverridesExchange) -> None:
     early, late = cluster.start(2), cluster.start(1, now=1001.0)
     early.set("lru")
     late.set("lfu")
@@ -100,7 +100,7 @@ def test_later_change_wins_after_a_partition(cluster: Cluster) -> None:
     assert (early.policy, late.policy) == ("lfu", "lfu")
 
 
-def test_change_on_a_slow_clock_replaces_the_one_before_it(cluster: Cluster) -> None:
+def test_change_on_a_slow_clock_replaces_the_one_before_it(cluster: OverridesExchange) -> None:
     fast, slow = cluster.start(2, now=9000.0), cluster.start(1)
     cluster.connect(fast, slow)
     fast.set("lru")
@@ -108,14 +108,14 @@ def test_change_on_a_slow_clock_replaces_the_one_before_it(cluster: Cluster) -> 
     assert fast.policy == "lfu"
 
 
-def test_older_member_is_sent_nothing(cluster: Cluster) -> None:
+def test_older_member_is_sent_nothing(cluster: OverridesExchange) -> None:
     new, old = cluster.start(1), cluster.start(2)
     cluster.connect(new, old, Capability.TYPES)
     new.set("lru")
     assert old.policy == "default"
 
 
-def test_reset_restores_each_setting_and_a_returning_member_does_not_undo_it(cluster: Cluster) -> None:
+def test_reset_restores_each_setting_and_a_returning_member_does_not_undo_it(cluster: OverridesExchange) -> None:
     first, second = cluster.start(1, "own"), cluster.start(2)
     cluster.connect(first, second)
     cluster.start(3, now=999.0).set("lru")
@@ -132,7 +132,7 @@ def test_reset_restores_each_setting_and_a_returning_member_does_not_undo_it(clu
     ("before", "after", "expected"), [("a", "a", "lru"), ("a", "b", "b"), (None, "b", "b"), ("a", None, "default")]
 )
 def test_restart_keeps_the_value_unless_the_setting_was_edited(
-    cluster: Cluster, before: str | None, after: str | None, expected: str
+    cluster: OverridesExchange, before: str | None, after: str | None, expected: str
 ) -> None:
     other = cluster.start(2)
     cluster.connect(cluster.start(1, before), other)
@@ -144,7 +144,7 @@ def test_restart_keeps_the_value_unless_the_setting_was_edited(
 
 @pytest.mark.parametrize(("overridden", "expected"), [(True, "edited"), (False, "default")])
 def test_reloaded_setting_reaches_other_members_only_if_it_replaces_an_override(
-    cluster: Cluster, *, overridden: bool, expected: str
+    cluster: OverridesExchange, *, overridden: bool, expected: str
 ) -> None:
     edited, other = cluster.start(1), cluster.start(2)
     cluster.connect(edited, other)
@@ -158,14 +158,14 @@ def test_reloaded_setting_reaches_other_members_only_if_it_replaces_an_override(
     assert cluster.start(1, "edited").policy == "lfu"
 
 
-def test_member_that_cannot_use_a_value_keeps_its_own(cluster: Cluster) -> None:
+def test_member_that_cannot_use_a_value_keeps_its_own(cluster: OverridesExchange) -> None:
     first, second = cluster.start(1), cluster.start(2, "own")
     cluster.connect(first, second)
     first.set("plug-in")
     assert second.policy == "own"
 
 
-def test_corrupt_file_does_not_prevent_the_start(cluster: Cluster) -> None:
+def test_corrupt_file_does_not_prevent_the_start(cluster: OverridesExchange) -> None:
     cluster.start(1).set("lru")
     (cluster.directory / "1" / FILE_NAME).write_bytes(b'{"overrides": [\xff')
     assert cluster.start(1, "own").policy == "own"

@@ -21,7 +21,7 @@ def link(node_id: int, *, dialled: bool = True, waiting_bytes: int = 0, own_addr
     )
 
 
-class Cluster:
+class GivenTopology:
     """A cluster state with its ring view and links."""
 
     def __init__(self, *members: Member, links: tuple[Any, ...] = (), own_addresses: tuple[str, str] | None = None) -> None:
@@ -42,7 +42,7 @@ class Cluster:
 
 
 def test_nodes_are_reported_with_addresses_and_state() -> None:
-    cluster = Cluster(
+    cluster = GivenTopology(
         member(1, "10.0.0.1:6379"),
         member(2, "[::1]:6380"),
         member(3, "10.0.0.3:6379", MemberState.DOWN),
@@ -69,7 +69,7 @@ def test_nodes_are_reported_with_addresses_and_state() -> None:
 
 
 def test_cluster_client_port_is_preferred_if_set() -> None:
-    cluster = Cluster(
+    cluster = GivenTopology(
         member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"),
         member(2, "0.0.0.0:6379", cluster_client_address="0.0.0.0:9379"),
         member(3, "10.0.0.3:6379"),
@@ -79,11 +79,11 @@ def test_cluster_client_port_is_preferred_if_set() -> None:
 
 
 def test_own_address_is_reported_before_it_is_committed() -> None:
-    started = Cluster(own_addresses=("127.0.0.1:6379", "127.0.0.1:9379"))
+    started = GivenTopology(own_addresses=("127.0.0.1:6379", "127.0.0.1:9379"))
     [node] = started.topology.nodes()
     assert (node.host, node.port, node.plain_port) == ("127.0.0.1", 9379, 6379)
     # Restarted on other ports, without a majority to commit the change.
-    moved = Cluster(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), own_addresses=("0.0.0.0:6390", ""))
+    moved = GivenTopology(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), own_addresses=("0.0.0.0:6390", ""))
     [node] = moved.topology.nodes()
     assert (node.host, node.port, node.plain_port) == ("10.0.0.1", 6390, 0)
 
@@ -91,12 +91,12 @@ def test_own_address_is_reported_before_it_is_committed() -> None:
 def test_address_from_a_greeting_overrides_the_committed_one() -> None:
     members = [member(each, f"10.0.0.{each}:6379", cluster_client_address=f"10.0.0.{each}:9379") for each in (1, 2, 3)]
     links = link(2, own_addresses="10.0.0.9:6390"), link(3, own_addresses="10.0.0.3:6379")
-    cluster = Cluster(*members, links=links)
+    cluster = GivenTopology(*members, links=links)
     assert cluster.reached() == {1: ("10.0.0.1", 9379), 2: ("10.0.0.9", 6390), 3: ("10.0.0.3", 9379)}
 
 
 def test_address_change_invalidates_cached_replies() -> None:
-    cluster = Cluster(member(1), own_addresses=("10.0.0.1:6379", ""))
+    cluster = GivenTopology(member(1), own_addresses=("10.0.0.1:6379", ""))
     cache = cluster.topology.reply_cache
     assert cluster.topology.reply_cache is cache
     cluster.own_addresses = ("10.0.0.1:6379", "10.0.0.1:9379")
@@ -104,25 +104,25 @@ def test_address_change_invalidates_cached_replies() -> None:
 
 
 def test_base_peers_proxies_and_storage_nodes_are_omitted() -> None:
-    cluster = Cluster(
+    cluster = GivenTopology(
         member(1), member(2, extended=False), member(3, node_type=NodeKind.PROXY), member(4, node_type=NodeKind.STORAGE)
     )
     assert [node.node_id for node in cluster.topology.nodes()] == [1]
 
 
 def test_node_reports_itself_before_it_is_a_member() -> None:
-    cluster = Cluster(member(2, "10.0.0.2:6379"))
+    cluster = GivenTopology(member(2, "10.0.0.2:6379"))
     assert [(node.node_id, node.is_self) for node in cluster.topology.nodes()] == [(1, True), (2, False)]
 
 
 def test_links_are_reported_with_direction_and_queued_bytes() -> None:
-    cluster = Cluster(member(1), member(2), links=(link(2, dialled=False, waiting_bytes=5),))
+    cluster = GivenTopology(member(1), member(2), links=(link(2, dialled=False, waiting_bytes=5),))
     [addresses] = cluster.topology.links()
     assert (addresses.node_id, addresses.dialled, addresses.waiting_bytes) == (2, False, 5)
 
 
 def test_every_change_invalidates_cached_replies() -> None:
-    cluster = Cluster(member(1), member(2))
+    cluster = GivenTopology(member(1), member(2))
     topology = cluster.topology
     topology.reply_cache["slots", 2] = b"x"
     assert topology.reply_cache == {("slots", 2): b"x"}

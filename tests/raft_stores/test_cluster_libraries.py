@@ -25,7 +25,7 @@ EXISTS = b"-ERR Library 'mine' already exists\r\n"
 UNKNOWN = b"-ERR Library not found\r\n"
 
 
-class Cluster:
+class SharedLibraries:
     """Three nodes whose proposals commit immediately."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class Cluster:
 
 
 def test_change_sent_to_every_node_succeeds_once_at_each() -> None:
-    cluster = Cluster()
+    cluster = SharedLibraries()
     for _ in range(2):
         assert [cluster.ask(node, add=[MINE]) for node in (1, 0, 2)] == [OK] * 3
         assert [cluster.ask(node, add=[MINE]) for node in (0, 1, 2)] == [EXISTS] * 3
@@ -58,26 +58,26 @@ def test_change_sent_to_every_node_succeeds_once_at_each() -> None:
 
 
 def test_repeated_change_from_a_single_node_client_is_refused() -> None:
-    cluster = Cluster()
+    cluster = SharedLibraries()
     assert cluster.ask(0, add=[MINE], of_all=False) == OK
     assert cluster.ask(1, add=[MINE], of_all=False) == EXISTS
 
 
 def test_different_library_with_the_same_name_is_refused() -> None:
-    cluster = Cluster()
+    cluster = SharedLibraries()
     assert cluster.ask(0, add=[MINE]) == OK
     assert cluster.ask(1, add=[Library("mine", b"other", MINE.functions)]) == EXISTS
 
 
 def test_repeat_after_the_broadcast_window_is_refused() -> None:
-    cluster = Cluster()
+    cluster = SharedLibraries()
     assert cluster.ask(0, add=[MINE]) == OK
     cluster.clock.advance(SCATTER_GATHER_TIMEOUT_SECONDS)
     assert cluster.ask(1, add=[MINE]) == EXISTS
 
 
 def test_delete_after_a_flush_at_the_same_node_fails() -> None:
-    cluster = Cluster()
+    cluster = SharedLibraries()
     assert cluster.ask(0, add=[MINE]) == OK
     assert cluster.ask(1, clear=True) == OK
     assert cluster.ask(1, drop=["mine"]) == UNKNOWN

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 OK = b"+OK\r\n"
 
 
-class Cluster:
+class SharedUsers:
     """Nodes whose proposals commit immediately. `known` has the users recovered at start-up."""
 
     def __init__(self, count: int = 2, known: Any = None) -> None:
@@ -56,7 +56,7 @@ class Cluster:
 
 
 def test_user_created_at_one_node_can_log_in_at_all() -> None:
-    cluster = Cluster()
+    cluster = SharedUsers()
     assert cluster.run(0, "acl", "setuser", "u", "on", ">x", "+get", "~*") == OK
     assert cluster.run(1, "auth", "u", "x") == OK
     assert cluster.run(1, "get", "k") == b"$-1\r\n"
@@ -66,7 +66,7 @@ def test_user_created_at_one_node_can_log_in_at_all() -> None:
 
 
 def test_concurrent_changes_of_a_user_are_both_applied() -> None:
-    cluster = Cluster()
+    cluster = SharedUsers()
     cluster.run(0, "acl", "setuser", "u", "+get")
     for door, rule in zip(cluster.doors, ("+set", "+del"), strict=True):
         door.run("acl", "setuser", "u", rule)
@@ -76,7 +76,7 @@ def test_concurrent_changes_of_a_user_are_both_applied() -> None:
 
 
 def test_user_changes_are_refused_while_a_member_lacks_acl_support() -> None:
-    cluster = Cluster()
+    cluster = SharedUsers()
     cluster.doors[0].server.set_unsupported({"USERS": "ERR no users"})
     assert cluster.run(0, "acl", "setuser", "u").startswith(b"-ERR")
     assert cluster.run(0, "acl", "deluser", "u").startswith(b"-ERR")
@@ -84,7 +84,7 @@ def test_user_changes_are_refused_while_a_member_lacks_acl_support() -> None:
 
 
 def test_restarted_node_uses_its_last_users_until_it_has_caught_up() -> None:
-    cluster = Cluster(known={"default": b"off ~* &* +@all"})
+    cluster = SharedUsers(known={"default": b"off ~* &* +@all"})
     door, keeper = cluster.doors[0], cluster.keepers[0]
     keeper.start()
     door.connect()
@@ -110,7 +110,7 @@ class File:
 
 
 def test_users_file_applies_at_once_and_adds_missing_users_to_the_cluster() -> None:
-    cluster = Cluster()
+    cluster = SharedUsers()
     cluster.control.adopt(replace(cluster.control.state, users={"known": b"off resetchannels -@all"}))
     door, keeper = cluster.doors[0], cluster.keepers[0]
     door.server.users.file = File()  # type: ignore[assignment]

@@ -31,7 +31,7 @@ class Union:
         return Version(b",".join(sorted(parts)))
 
 
-class Cluster:
+class ConflictingReplicas:
     """Three fully replicated nodes with a store that uses version vectors."""
 
     def __init__(self, net: Network, lacking: Collection[int] = (), **options: int) -> None:
@@ -80,7 +80,7 @@ class Cluster:
 
 @pytest.mark.parametrize("lacking", [(), (3,)])
 def test_writes_from_both_sides_of_a_partition_are_merged(net: Network, lacking: tuple[int, ...]) -> None:
-    cluster = Cluster(net, lacking)
+    cluster = ConflictingReplicas(net, lacking)
     cluster.add(cluster.nodes, b"0")
     net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
     majority, rest = cluster.part()
@@ -97,7 +97,7 @@ def test_writes_from_both_sides_of_a_partition_are_merged(net: Network, lacking:
 
 
 def test_values_that_exceed_a_frame_are_merged_like_others(net: Network) -> None:
-    cluster = Cluster(net, max_frame=2048)
+    cluster = ConflictingReplicas(net, max_frame=2048)
     majority, rest = cluster.part()
     long = {word: word * 5000 for word in (b"1", b"2", b"3")}
     cluster.add(majority, long[b"1"], KEYS[:2])
@@ -108,7 +108,7 @@ def test_values_that_exceed_a_frame_are_merged_like_others(net: Network) -> None
 
 
 def test_writes_after_healing_cause_no_conflicts(net: Network) -> None:
-    cluster = Cluster(net)
+    cluster = ConflictingReplicas(net)
     majority, rest = cluster.part()
     cluster.add(majority, b"1")
     cluster.add(rest, b"2")
@@ -122,7 +122,7 @@ def test_writes_after_healing_cause_no_conflicts(net: Network) -> None:
 
 
 def test_anti_entropy_merges_conflicts_after_hints_overflow(net: Network) -> None:
-    cluster = Cluster(net)
+    cluster = ConflictingReplicas(net)
     majority, rest = cluster.part()
     cluster.add(majority, b"1")
     cluster.add(rest, b"2")
@@ -142,7 +142,7 @@ def test_anti_entropy_merges_conflicts_after_hints_overflow(net: Network) -> Non
 @pytest.mark.parametrize("seed", range(6))
 def test_no_write_is_lost_under_random_partitions(net: Network, seed: int) -> None:
     rng = random.Random(seed)
-    cluster = Cluster(net, outbox=rng.choice([8, 1000]), repair=rng.choice([5, 3600]))
+    cluster = ConflictingReplicas(net, outbox=rng.choice([8, 1000]), repair=rng.choice([5, 3600]))
     written: dict[bytes, set[bytes]] = {}
     for cut in range(rng.randint(2, 4)):
         sides = cluster.part() if rng.random() < 0.8 else (cluster.nodes,)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.slots import SLOTS
-from tests.replication.test_ring import Cluster
+from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -18,17 +18,17 @@ LONGER = LONG[::-1] * 8
 
 
 @pytest.fixture
-def two(net: Network) -> Cluster:
-    return Cluster(net, 2, 2, max_frame=FRAME)
+def two(net: Network) -> ReplicaRing:
+    return ReplicaRing(net, 2, 2, max_frame=FRAME)
 
 
-def test_a_value_longer_than_a_frame_reaches_its_replicas(two: Cluster) -> None:
+def test_a_value_longer_than_a_frame_reaches_its_replicas(two: ReplicaRing) -> None:
     two.write([b"k"], LONG)
     two.net.until(lambda: all(node.store().peek(b"k") == LONG for node in two.nodes))
     assert not any(feed.oversized for node in two.nodes for feed in node.replicator.feeds.values())
 
 
-def test_later_writes_do_not_overtake_a_fragmented_value(two: Cluster) -> None:
+def test_later_writes_do_not_overtake_a_fragmented_value(two: ReplicaRing) -> None:
     primary = two.primary(b"k")
     other = next(node for node in two.nodes if node is not primary)
     primary.store().put(b"k", LONGER)
@@ -39,7 +39,7 @@ def test_later_writes_do_not_overtake_a_fragmented_value(two: Cluster) -> None:
     assert not primary.replicator.feeds[other.identity.node_id].failures
 
 
-def test_interrupted_large_value_is_resent_after_reconnect(two: Cluster) -> None:
+def test_interrupted_large_value_is_resent_after_reconnect(two: ReplicaRing) -> None:
     primary = two.primary(b"k")
     other = next(node for node in two.nodes if node is not primary)
     primary.store().put(b"k", LONG)
@@ -54,7 +54,7 @@ def test_interrupted_large_value_is_resent_after_reconnect(two: Cluster) -> None
     two.net.until(lambda: other.store().peek(b"k") == LONGER)
 
 
-def test_empty_restarted_node_gets_large_values(two: Cluster) -> None:
+def test_empty_restarted_node_gets_large_values(two: ReplicaRing) -> None:
     keys = [b"%d" % number for number in range(8)]
     two.write(keys, LONG)
     two.quiet()
@@ -63,7 +63,7 @@ def test_empty_restarted_node_gets_large_values(two: Cluster) -> None:
     two.quiet()
 
 
-def test_sync_transfers_large_values_in_both_directions(two: Cluster) -> None:
+def test_sync_transfers_large_values_in_both_directions(two: ReplicaRing) -> None:
     one, other = two.nodes
     two.ring.become([one])
     one.store().put(b"k", LONG)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.replication.test_ring import Cluster
+from tests.replication.test_ring import ReplicaRing
 from tests.store.stores import POLICIES, bytes_of_slots
 
 if TYPE_CHECKING:
@@ -24,9 +24,9 @@ def keys(first: int, count: int) -> list[bytes]:
     return [b"key:%d" % number for number in range(first, first + count)]
 
 
-def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3, **options: int) -> tuple[Cluster, Node]:
+def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3, **options: int) -> tuple[ReplicaRing, Node]:
     """Return a cluster and its last node, which has little memory."""
-    cluster = Cluster(net, count, replicas, **options)
+    cluster = ReplicaRing(net, count, replicas, **options)
     for node in cluster.nodes:
         node.keyspace.policy = POLICIES[policy]
         view = node.replicator.ring.view
@@ -40,7 +40,7 @@ def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3
     return cluster, small
 
 
-def write(cluster: Cluster, written: Iterable[bytes]) -> None:
+def write(cluster: ReplicaRing, written: Iterable[bytes]) -> None:
     """Write as a client would: a full node evicts first."""
     for key in written:
         node = cluster.primary(key)

@@ -37,7 +37,7 @@ def settling(monkeypatch: pytest.MonkeyPatch) -> float:
     return 20.0
 
 
-class Cluster:
+class ReplicaRing:
     """Nodes in a ring."""
 
     def __init__(self, net: Network, count: int, replicas: int, **options: Any) -> None:
@@ -106,8 +106,8 @@ class Cluster:
 
 
 @pytest.fixture
-def five(net: Network) -> Cluster:
-    return Cluster(net, 5, 3)
+def five(net: Network) -> ReplicaRing:
+    return ReplicaRing(net, 5, 3)
 
 
 def records(node: Node) -> int:
@@ -116,7 +116,7 @@ def records(node: Node) -> int:
 
 @pytest.mark.parametrize(("count", "replicas"), [(3, 2), (5, 3), (3, 3)])
 def test_a_key_is_on_the_nodes_of_its_slot_and_on_no_other(net: Network, count: int, replicas: int) -> None:
-    cluster = Cluster(net, count, replicas)
+    cluster = ReplicaRing(net, count, replicas)
     cluster.write(KEYS)
     cluster.sync()
     assert sum(len(cluster.held(node)) for node in cluster.nodes) == replicas * len(KEYS)
@@ -126,7 +126,7 @@ def test_a_key_is_on_the_nodes_of_its_slot_and_on_no_other(net: Network, count: 
 
 
 def test_reachable_replica_gets_changes_immediately_while_another_is_offline(net: Network) -> None:
-    cluster = Cluster(net, 3, 3)
+    cluster = ReplicaRing(net, 3, 3)
     writer, there, away = cluster.nodes
     cluster.away(away)
     cluster.quiet()
@@ -141,7 +141,7 @@ def test_reachable_replica_gets_changes_immediately_while_another_is_offline(net
     net.until(lambda: len(cluster.held(away)) == 5)
 
 
-def test_a_store_with_fewer_replicas_uses_the_first_nodes_of_each_list(five: Cluster) -> None:
+def test_a_store_with_fewer_replicas_uses_the_first_nodes_of_each_list(five: ReplicaRing) -> None:
     for node in five.nodes:
         node.store("db1").replicas = 2
     for key in KEYS:
@@ -152,7 +152,7 @@ def test_a_store_with_fewer_replicas_uses_the_first_nodes_of_each_list(five: Clu
 
 
 def test_changes_of_one_iteration_take_one_message_per_replica(net: Network) -> None:
-    three = Cluster(net, 3, 3)
+    three = ReplicaRing(net, 3, 3)
     three.quiet()
     writer = three.nodes[0]
     keys = [key for key in KEYS if three.primary(key) is writer][:20]
@@ -164,7 +164,7 @@ def test_changes_of_one_iteration_take_one_message_per_replica(net: Network) -> 
     assert meter.round_trips.count - sent == 2
 
 
-def test_returning_member_gets_its_hints_without_a_comparison(five: Cluster) -> None:
+def test_returning_member_gets_its_hints_without_a_comparison(five: ReplicaRing) -> None:
     five.write(KEYS[:100], b"old")
     five.quiet()
     away = five.nodes[3]
@@ -181,7 +181,7 @@ def test_returning_member_gets_its_hints_without_a_comparison(five: Cluster) -> 
 
 
 def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network) -> None:
-    cluster = Cluster(net, 2, 2)
+    cluster = ReplicaRing(net, 2, 2)
     cluster.write(KEYS[:1], b"before")
     cluster.quiet()
     writer, replica = cluster.holders(KEYS[0])
@@ -200,7 +200,7 @@ def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network)
 
 
 def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network) -> None:
-    cluster = Cluster(net, 3, 2, outbox=20)
+    cluster = ReplicaRing(net, 3, 2, outbox=20)
     cluster.write(KEYS[:100], b"old")
     cluster.quiet()
     away = cluster.nodes[2]
@@ -217,7 +217,7 @@ def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network)
     assert sum(records(node) for node in cluster.nodes) > 0
 
 
-def test_keys_deleted_while_a_member_was_offline_stay_deleted(five: Cluster) -> None:
+def test_keys_deleted_while_a_member_was_offline_stay_deleted(five: ReplicaRing) -> None:
     five.write(KEYS)
     five.sync()
     away = five.nodes[1]
@@ -231,7 +231,7 @@ def test_keys_deleted_while_a_member_was_offline_stay_deleted(five: Cluster) -> 
 
 
 def test_deleted_keys_stay_deleted_even_if_hints_are_lost(net: Network) -> None:
-    cluster = Cluster(net, 3, 3, outbox=10)
+    cluster = ReplicaRing(net, 3, 3, outbox=10)
     cluster.write(KEYS)
     cluster.sync()
     away = cluster.nodes[1]
@@ -245,7 +245,7 @@ def test_deleted_keys_stay_deleted_even_if_hints_are_lost(net: Network) -> None:
 
 
 def test_tombstones_outlive_their_ttl_while_a_member_is_offline(net: Network) -> None:
-    cluster = Cluster(net, 3, 3, outbox=10)
+    cluster = ReplicaRing(net, 3, 3, outbox=10)
     away = cluster.nodes[1]
     is_there = True
 
@@ -273,7 +273,7 @@ def test_tombstones_outlive_their_ttl_while_a_member_is_offline(net: Network) ->
     assert not any(node.store().tombstones for node in cluster.nodes)
 
 
-def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: Cluster) -> None:
+def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: ReplicaRing) -> None:
     five.write(KEYS)
     five.sync()
     away = five.nodes[4]
@@ -287,7 +287,7 @@ def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: Cluster) 
 
 
 def test_flush_is_relayed_after_its_origin_dies(net: Network) -> None:
-    cluster = Cluster(net, 3, 3)
+    cluster = ReplicaRing(net, 3, 3)
     cluster.write(KEYS)
     cluster.sync()
     maker, witness, away = cluster.nodes
@@ -299,14 +299,14 @@ def test_flush_is_relayed_after_its_origin_dies(net: Network) -> None:
     net.until(lambda: not cluster.held(away) and away.store().floor == witness.store().floor)
 
 
-def test_empty_restarted_member_is_synced_automatically(five: Cluster) -> None:
+def test_empty_restarted_member_is_synced_automatically(five: ReplicaRing) -> None:
     five.write(KEYS)
     five.sync()
     five.restart(five.nodes[2])
     five.sync()
 
 
-def test_member_considered_dead_does_not_report_in_sync(five: Cluster) -> None:
+def test_member_considered_dead_does_not_report_in_sync(five: ReplicaRing) -> None:
     five.write(KEYS)
     five.sync()
     empty = five.nodes[2]
@@ -319,7 +319,7 @@ def test_member_considered_dead_does_not_report_in_sync(five: Cluster) -> None:
     assert five.held(again) == five.of(again)
 
 
-def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(five: Cluster) -> None:
+def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(five: ReplicaRing) -> None:
     five.write(KEYS)
     five.sync()
     empty = five.nodes[2]
@@ -342,7 +342,7 @@ def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(fi
 
 
 def test_background_repair_fixes_a_differing_record(net: Network) -> None:
-    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster = ReplicaRing(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     key = KEYS[0]
@@ -356,7 +356,7 @@ def test_background_repair_fixes_a_differing_record(net: Network) -> None:
 
 
 def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:
-    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster = ReplicaRing(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     late = cluster.nodes[2]
@@ -377,7 +377,7 @@ def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:
 
 def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(AntiEntropy, "compare_joint_digest", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
-    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster = ReplicaRing(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     replica = cluster.holders(KEYS[0])[1]
@@ -389,7 +389,7 @@ def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkey
     # As under heavy writes: too many records have changed for a joint digest.
     monkeypatch.setattr("hypercache.store.Store.joint_digest", lambda *_: None)
     monkeypatch.setattr("hypercache.replication.sync.repair.REPAIR_JOINT_SLOTS_COUNT", SLOTS // 16)
-    node = Cluster(net, 2, 2, repair=4.0).nodes[0]
+    node = ReplicaRing(net, 2, 2, repair=4.0).nodes[0]
     repair, requests = node.replication.repair, node.metrics.meter(DigestRequest.TYPE)
     rounds = repair.rounds
     net.until(lambda: repair.rounds > rounds, 8)
@@ -402,7 +402,7 @@ def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkey
 
 
 def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:
-    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster = ReplicaRing(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     net.run(3)
@@ -412,7 +412,7 @@ def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> Non
 
 
 def test_suspect_key_is_repaired_immediately(net: Network) -> None:
-    cluster = Cluster(net, 3, 2)
+    cluster = ReplicaRing(net, 3, 2)
     cluster.write(KEYS)
     cluster.sync()
     key = KEYS[0]
@@ -430,7 +430,7 @@ def buried(store: Store, keys: Iterable[bytes]) -> int:
 
 
 def test_tombstones_are_collected_once_all_replicas_are_in_sync(net: Network, settling: float) -> None:
-    cluster = Cluster(net, 3, 3, repair=2.0)
+    cluster = ReplicaRing(net, 3, 3, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     for key in KEYS[:50]:
@@ -443,7 +443,7 @@ def test_tombstones_are_collected_once_all_replicas_are_in_sync(net: Network, se
 
 
 def test_tombstones_are_kept_while_a_replica_is_offline(net: Network, settling: float) -> None:
-    cluster = Cluster(net, 3, 3, repair=2.0)
+    cluster = ReplicaRing(net, 3, 3, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     away = cluster.nodes[2]
@@ -459,7 +459,7 @@ def test_tombstones_are_kept_while_a_replica_is_offline(net: Network, settling: 
 
 @pytest.mark.all_slots
 def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net: Network) -> None:
-    cluster = Cluster(net, 4, 2, repair=2.0)
+    cluster = ReplicaRing(net, 4, 2, repair=2.0)
     old, new = cluster.nodes[:3], cluster.nodes[3]
     cluster.ring.become(old)
     cluster.write(KEYS)
@@ -482,7 +482,7 @@ def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net:
 
 
 def test_abandoned_plan_leaves_no_data_on_its_target(net: Network) -> None:
-    cluster = Cluster(net, 4, 2, repair=2.0)
+    cluster = ReplicaRing(net, 4, 2, repair=2.0)
     old, new = cluster.nodes[:3], cluster.nodes[3]
     cluster.ring.become(old)
     cluster.write(KEYS)
@@ -494,7 +494,7 @@ def test_abandoned_plan_leaves_no_data_on_its_target(net: Network) -> None:
 
 
 def test_writes_between_two_plans_are_synced_by_the_second(net: Network) -> None:
-    cluster = Cluster(net, 4, 2)
+    cluster = ReplicaRing(net, 4, 2)
     old, new = cluster.nodes[:3], cluster.nodes[3]
     cluster.ring.become(old)
     cluster.write(KEYS)
@@ -514,7 +514,7 @@ def test_writes_between_two_plans_are_synced_by_the_second(net: Network) -> None
 
 
 def test_sync_is_retried_until_the_source_has_the_new_ring(net: Network) -> None:
-    cluster = Cluster(net, 3, 2)
+    cluster = ReplicaRing(net, 3, 2)
     old, new = cluster.nodes[:2], cluster.nodes[2]
     cluster.ring.become(old)
     cluster.write(KEYS)
@@ -528,7 +528,7 @@ def test_sync_is_retried_until_the_source_has_the_new_ring(net: Network) -> None
 
 
 def test_sync_honors_the_rebalance_rate(net: Network) -> None:
-    cluster = Cluster(net, 2, 1, replication={"rebalance_rate": 20_000})
+    cluster = ReplicaRing(net, 2, 1, replication={"rebalance_rate": 20_000})
     one, two = cluster.nodes
     cluster.ring.become([one])
     for number in range(400):
@@ -542,7 +542,7 @@ def test_sync_honors_the_rebalance_rate(net: Network) -> None:
 
 
 def test_write_on_a_non_replica_is_moved_to_the_replicas(net: Network) -> None:
-    cluster = Cluster(net, 3, 1, repair=2.0)
+    cluster = ReplicaRing(net, 3, 1, repair=2.0)
     key = KEYS[0]
     stranger = next(node for node in cluster.nodes if node not in cluster.holders(key))
     stranger.store().put(key, b"v")
@@ -552,7 +552,7 @@ def test_write_on_a_non_replica_is_moved_to_the_replicas(net: Network) -> None:
 
 
 def test_pending_hint_does_not_delete_a_key_that_was_handed_off(net: Network) -> None:
-    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster = ReplicaRing(net, 3, 2, repair=2.0)
     key = next(key for key in KEYS if cluster.primary(key) is cluster.nodes[0])
     primary, replica = cluster.holders(key)
     third = next(node for node in cluster.nodes if node not in (primary, replica))
@@ -571,7 +571,7 @@ def test_pending_hint_does_not_delete_a_key_that_was_handed_off(net: Network) ->
 
 
 def test_member_that_never_saw_a_key_gets_its_tombstone(net: Network) -> None:
-    cluster = Cluster(net, 3, 3, outbox=5)
+    cluster = ReplicaRing(net, 3, 3, outbox=5)
     away = cluster.nodes[2]
     cluster.write(KEYS)
     cluster.sync()
@@ -600,7 +600,7 @@ def test_non_members_cannot_request_digests_or_records(net: Network) -> None:
 
 
 def test_out_of_range_slots_are_rejected(net: Network) -> None:
-    cluster = Cluster(net, 2, 2)
+    cluster = ReplicaRing(net, 2, 2)
     one, two = cluster.nodes
     answers: list[Any] = []
     link = one.membership.links()[0]
@@ -617,7 +617,7 @@ def test_out_of_range_slots_are_rejected(net: Network) -> None:
 
 
 def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
-    cluster = Cluster(net, 2, 2, max_frame=3000)
+    cluster = ReplicaRing(net, 2, 2, max_frame=3000)
     one, two = cluster.nodes
     cluster.ring.become([one])
     keys = [b"%d" % number for number in range(3000)]
@@ -639,7 +639,7 @@ def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
 
 
 def test_tombstones_are_kept_until_the_storage_tier_has_them(net: Network, settling: float) -> None:
-    cluster = Cluster(net, 2, 2, repair=2.0)
+    cluster = ReplicaRing(net, 2, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
     stored = cluster.nodes[0].store().next_stamp()

@@ -225,7 +225,7 @@ ACTIONS = st.lists(
 )
 
 
-class Cluster:
+class TieredStores:
     """A primary, two replicas and a storage tier that has every write. Messages arrive in any order."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -322,7 +322,7 @@ class Cluster:
 @given(ACTIONS, st.integers(0, 1 << 30))
 @settings(max_examples=100, deadline=None)
 def test_replicas_agree_on_evictions_and_lose_no_data(actions: list[tuple[str, bytes]], seed: int) -> None:
-    cluster = Cluster(random.Random(seed))
+    cluster = TieredStores(random.Random(seed))
     for action, key in actions:
         cluster.act(action, key)
     cluster.deliver_all()

@@ -55,7 +55,7 @@ def traced_changes(tracer: RecordingTracer) -> list[Any]:
     return [span for span in tracer.spans if span.name == "ReplicateData"]
 
 
-class Cluster:
+class TracedReplicas:
     """Two or three nodes with tracing enabled."""
 
     def __init__(self, net: Network, count: int) -> None:
@@ -75,7 +75,7 @@ class Cluster:
 
 
 def test_a_traced_write_is_seen_on_every_replica_as_the_commands_child(net: Network) -> None:
-    cluster = Cluster(net, 3)
+    cluster = TracedReplicas(net, 3)
     cluster.run("SET", "k", "v", traced=True)
     (command,) = cluster.tracers[0].spans
     changes = [traced_changes(tracer) for tracer in cluster.tracers[1:]]
@@ -92,7 +92,7 @@ def test_a_traced_write_is_seen_on_every_replica_as_the_commands_child(net: Netw
 
 
 def test_untraced_changes_carry_nothing_and_a_trace_is_used_once(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     cluster.run("SET", "k", "1")
     cluster.run("SET", "k", "2", traced=True)
     cluster.run("SET", "k", "3")
@@ -103,7 +103,7 @@ def test_untraced_changes_carry_nothing_and_a_trace_is_used_once(net: Network) -
 
 
 def test_expiry_deletion_and_multi_key_changes_are_traced(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     cluster.run("MSET", "a", 1, "b", 2, traced=True)
     cluster.run("EXPIRE", "a", 100, traced=True)
     cluster.run("DEL", "a", "b", "none", traced=True)
@@ -114,7 +114,7 @@ def test_expiry_deletion_and_multi_key_changes_are_traced(net: Network) -> None:
 
 
 def test_a_traced_command_that_changes_nothing_leaves_no_trace_for_a_later_change(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     cluster.run("SET", "k", "v")
     refused = request("HYPERCACHE.TRACE", TRACEPARENT) + request("SET", "k", "w", "NX")
     assert cluster.client.raw(request("SET", "other", "v") + refused) == b"+OK\r\n+OK\r\n$-1\r\n"
@@ -126,7 +126,7 @@ def test_a_traced_command_that_changes_nothing_leaves_no_trace_for_a_later_chang
 
 
 def test_same_key_in_another_store_is_not_traced(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     cluster.run("SELECT", 2)
     cluster.run("SET", "k", "v")
     refused = request("HYPERCACHE.TRACE", TRACEPARENT) + request("SET", "k", "w", "NX")
@@ -141,7 +141,7 @@ def test_same_key_in_another_store_is_not_traced(net: Network) -> None:
 
 
 def test_change_from_a_member_is_not_propagated(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     sent = cluster.nodes[1].metrics.meter(ReplicateData.TYPE).sent
     cluster.run("SET", "k", "v", traced=True)
     assert cluster.nodes[1].metrics.meter(ReplicateData.TYPE).sent == sent
@@ -180,7 +180,7 @@ def test_peer_without_the_tracing_capability_gets_no_trace(net: Network) -> None
 
 
 def test_trace_from_a_non_member_is_propagated_to_members(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     tracer, node = cluster.tracers[0], cluster.nodes[0]
     outside = RecordingTracer(node_id=999, seed=9)
     trace = outside.child(outside.root())
@@ -200,7 +200,7 @@ def test_trace_from_a_non_member_is_propagated_to_members(net: Network) -> None:
 
 
 def test_trace_at_the_hop_limit_is_dropped_and_the_change_replicates(net: Network) -> None:
-    cluster = Cluster(net, 2)
+    cluster = TracedReplicas(net, 2)
     node, tracer = cluster.nodes[0], cluster.tracers[0]
     node.store().put(b"k", b"v")
     tracer.changed.add("default", b"k", some_trace(16))

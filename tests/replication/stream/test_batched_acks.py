@@ -10,15 +10,15 @@ from hypercache.limits import JOINT_ANSWERS_COUNT
 from hypercache.replication.stream.batched_acks import handle_batched_acks
 from hypercache.wire import Capability
 from hypercache.wire.messages import RecordsTaken, ReplicateResponse
-from tests.replication.test_ring import Cluster
+from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network, Node
 
 
 @pytest.fixture
-def pair(net: Network) -> Cluster:
-    cluster = Cluster(net, 2, 2)
+def pair(net: Network) -> ReplicaRing:
+    cluster = ReplicaRing(net, 2, 2)
     cluster.quiet()
     return cluster
 
@@ -34,7 +34,7 @@ def tell(node: Node, count: int) -> None:
         node.net.clock.advance(0)
 
 
-def test_requests_within_a_few_milliseconds_share_one_ack(pair: Cluster) -> None:
+def test_requests_within_a_few_milliseconds_share_one_ack(pair: ReplicaRing) -> None:
     writer, reader = pair.nodes
     before = answers(reader)
     tell(writer, 20)
@@ -46,7 +46,7 @@ def test_requests_within_a_few_milliseconds_share_one_ack(pair: Cluster) -> None
     assert len(pair.held(reader)) == 20
 
 
-def test_peer_without_batched_acks_gets_one_ack_per_request(pair: Cluster) -> None:
+def test_peer_without_batched_acks_gets_one_ack_per_request(pair: ReplicaRing) -> None:
     writer, reader = pair.nodes
     for link in reader.membership.links():
         link.capabilities &= ~Capability.JOINT_ANSWERS
@@ -56,7 +56,7 @@ def test_peer_without_batched_acks_gets_one_ack_per_request(pair: Cluster) -> No
     assert answers(reader) - before == 20
 
 
-def test_flush_gets_its_acks_immediately(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flush_gets_its_acks_immediately(pair: ReplicaRing, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.stream.batched_acks.JOINT_ANSWERS_SECONDS", 60.0)
     writer, reader = pair.nodes
     before = answers(reader)
@@ -68,7 +68,7 @@ def test_flush_gets_its_acks_immediately(pair: Cluster, monkeypatch: pytest.Monk
     assert answers(reader) - before == 2
 
 
-def test_ack_batch_size_is_limited(pair: Cluster) -> None:
+def test_ack_batch_size_is_limited(pair: ReplicaRing) -> None:
     writer, reader = pair.nodes
     writer.replicator.feeds[reader.identity.node_id].window.max_count = 4 * JOINT_ANSWERS_COUNT
     before = answers(reader)
@@ -77,14 +77,14 @@ def test_ack_batch_size_is_limited(pair: Cluster) -> None:
     assert answers(reader) - before == 3
 
 
-def test_a_full_window_asks_for_acks_once(pair: Cluster) -> None:
+def test_a_full_window_asks_for_acks_once(pair: ReplicaRing) -> None:
     writer, reader = pair.nodes
     feed = writer.replicator.feeds[reader.identity.node_id]
     tell(writer, 2 * feed.window.max_count)
     assert len(feed.window) == feed.window.max_count + 1
 
 
-def test_truncated_request_number_is_ignored(pair: Cluster) -> None:
+def test_truncated_request_number_is_ignored(pair: ReplicaRing) -> None:
     writer, reader = pair.nodes
     link = writer.replicator.link_to(reader.identity.node_id)
     heard: list[Any] = []

@@ -12,7 +12,7 @@ from hypercache.core import COMPILED, REASON
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.wire.extension import Trace
 from hypercache.wire.messages import ReplicateData
-from tests.replication.test_ring import KEYS, Cluster
+from tests.replication.test_ring import KEYS, ReplicaRing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
-class Steady(Cluster):
+class Steady(ReplicaRing):
     """Cluster in sync. Later writes on the first node schedule no flush, as on the compiled client path."""
 
     def __init__(self, net: Network, count: int = 3, replicas: int = 3, **options: Any) -> None:

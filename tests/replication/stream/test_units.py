@@ -16,7 +16,7 @@ from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.roles.process.step_down import deliver_bulk
 from hypercache.wire import Capability
-from tests.replication.test_ring import Cluster
+from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
     from hypercache.store import Store
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 LARGE = bytes(2 * DELTA_VALUE_MIN_BYTES)
 
 
-class Pair(Cluster):
+class Pair(ReplicaRing):
     """A writer and a replica, whose state is checked after every frame that it receives."""
 
     def __init__(self, net: Network, **options: Any) -> None:
