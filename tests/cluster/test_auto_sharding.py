@@ -13,8 +13,7 @@ from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import sharding_of
 from hypercache.cluster_state.state import NodeKind, Use
 from hypercache.wire import Capability
-
-from .simulated import Client, Cluster
+from tests.harness.simulated import SimulatedClient, SimulatedCluster
 
 HINT = "CROSSSLOT Keys in request don't hash to the same slot; to allow that, run HYPERCACHE.STORE SET default SHARDING off"
 ONE_KEY = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "a")
@@ -49,22 +48,22 @@ ONE_SLOT: Commands = [
 ]
 
 
-def run(client: Client, commands: Commands) -> Any:
+def run(client: SimulatedClient, commands: Commands) -> Any:
     """Run commands and return the last reply. No other may be an error."""
     replies = [client.ask(*command) for command in commands]
     assert not any(isinstance(reply, Exception) for reply in replies[:-1]), replies
     return replies[-1]
 
 
-def use_of(cluster: Cluster, store: str = "default") -> Use:
+def use_of(cluster: SimulatedCluster, store: str = "default") -> Use:
     cluster.run(0.3)
     return sharding_of(cluster.state, store).use
 
 
-def grow(cluster: Cluster, size: int) -> None:
+def grow(cluster: SimulatedCluster, size: int) -> None:
     while len(cluster.world.hosts) < size:
         cluster.world.add(0.0)
-    cluster.until(lambda: len(cluster.state.ring) == size, step=0.1)
+    cluster.wait(lambda: len(cluster.state.ring) == size, step=0.1)
     cluster.run(0.5)
 
 
@@ -75,7 +74,7 @@ def grow(cluster: Cluster, size: int) -> None:
 @pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.deterministic), False])
 def test_the_first_cross_slot_command_waits_for_the_switch_and_succeeds(case: str, at_primary: bool) -> None:
     commands, expected = CROSS_SLOT[case]
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     number = cluster.primary() if at_primary else cluster.primary() % 3 + 1
     assert run(cluster.client(number), commands) == expected
     assert cluster.state.layout.unsharded == ("default",)
@@ -84,17 +83,17 @@ def test_the_first_cross_slot_command_waits_for_the_switch_and_succeeds(case: st
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_commands_that_work_on_a_sharded_store_leave_it_sharded(size: int) -> None:
-    cluster = Cluster(size)
+    cluster = SimulatedCluster(size)
     run(cluster.client(1), ONE_SLOT)
     assert (use_of(cluster), use_of(cluster, "db1"), cluster.state.layout.unsharded) == (Use.NONE, Use.NONE, ())
 
 
 def test_the_first_script_unshards_the_store_and_is_logged(log_lines: list[str]) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     clients = [cluster.client(2) for _ in range(3)]
     for client in clients:
         client.send(*ONE_KEY)
-    cluster.until(lambda: all(client.replies for client in clients))
+    cluster.wait(lambda: all(client.replies for client in clients))
     assert sorted(client.replies[0] for client in clients) == [1, 2, 3]
     assert (use_of(cluster), cluster.state.layout.unsharded) == (Use.SCRIPT, ("default",))
     assert [line for line in log_lines if "needs one primary" in line] == [
@@ -103,7 +102,7 @@ def test_the_first_script_unshards_the_store_and_is_logged(log_lines: list[str])
 
 
 def test_a_store_of_an_earlier_release_switches_only_at_a_command_that_would_fail() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.node(1).control.propose(proposal(CreateStore("old", "async")))
     cluster.run(0.3)
     client = cluster.client(1, "old")
@@ -114,18 +113,18 @@ def test_a_store_of_an_earlier_release_switches_only_at_a_command_that_would_fai
 
 
 def test_a_script_that_fails_on_a_store_of_an_earlier_release_causes_the_switch() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.node(1).control.propose(proposal(CreateStore("old", "async")))
     cluster.run(0.3)
     client = cluster.client(cluster.primary("old"), "old")
     assert isinstance(client.ask(*UNDECLARED), Exception)
-    cluster.until(lambda: cluster.state.layout.unsharded)
+    cluster.wait(lambda: cluster.state.layout.unsharded)
     assert client.ask(*UNDECLARED) == 1
 
 
 @pytest.mark.parametrize(("port", "unsharded"), [("9379", ()), ("OFF", ("default",))])
 def test_a_working_script_keeps_the_store_sharded_if_the_cluster_port_is_configured(port: str, unsharded: tuple[str, ...]) -> None:
-    cluster = Cluster(3, f"resp_cluster.listen={port}")
+    cluster = SimulatedCluster(3, f"resp_cluster.listen={port}")
     assert [cluster.ask(number, *ONE_KEY) for number in (1, 2, 3)] == [1, 2, 3]
     cluster.run(0.3)
     assert cluster.state.layout.unsharded == unsharded
@@ -133,32 +132,32 @@ def test_a_working_script_keeps_the_store_sharded_if_the_cluster_port_is_configu
 
 
 def test_a_node_that_has_not_applied_the_switch_does_not_refuse_a_forwarded_command() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     primary = cluster.primary()
     origin = next(number for number in (1, 2, 3) if number != primary)
     if primary == 1:
         cluster.world.log.leader = origin
     client = cluster.client(origin)
     client.send("MSETNX", "a", 1, "b", 2)
-    cluster.until(lambda: cluster.state.plan and cluster.node(primary).control.state.plan, step=0.001)
+    cluster.wait(lambda: cluster.state.plan and cluster.node(primary).control.state.plan, step=0.001)
     cluster.world.log.lagging.add(primary)
-    cluster.until(lambda: cluster.state.layout.unsharded)
+    cluster.wait(lambda: cluster.state.layout.unsharded)
     cluster.run(0.5)
     assert client.replies == []
     cluster.world.log.lagging.clear()
-    cluster.until(lambda: client.replies)
+    cluster.wait(lambda: client.replies)
     assert client.replies == [1]
 
 
 def test_the_switch_waits_for_an_election() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.world.log.depose()
     assert cluster.ask(2, "MSETNX", "a", 1, "b", 2) == 1
 
 
 def test_a_node_without_a_majority_runs_scripts_on_the_sharded_store_at_once() -> None:
-    cluster = Cluster(3)
-    cluster.world.wires.separate([3], [1, 2], one_way=False)
+    cluster = SimulatedCluster(3)
+    cluster.partition([3], [1, 2])
     cluster.run(4.0)
     client = cluster.client(3)
     client.send(*ONE_KEY)
@@ -168,7 +167,7 @@ def test_a_node_without_a_majority_runs_scripts_on_the_sharded_store_at_once() -
 
 @pytest.mark.parametrize(("size", "setting"), [(4, "cluster.sharding=auto"), (3, "cluster.sharding=on")])
 def test_where_auto_may_not_act_the_error_names_the_command_to_type(size: int, setting: str) -> None:
-    cluster = Cluster(size, setting)
+    cluster = SimulatedCluster(size, setting)
     assert cluster.ask(2, *ONE_KEY) == 1
     assert str(cluster.ask(2, "MSETNX", "x", 1, "y", 2)) == HINT
     assert cluster.state.layout.unsharded == ()
@@ -177,7 +176,7 @@ def test_where_auto_may_not_act_the_error_names_the_command_to_type(size: int, s
 
 
 def test_redis_cluster_clients_never_cause_a_switch_and_keep_their_refusals() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     for unsharded in ((), ("default",)):
         replies = []
         for number in (1, 2, 3):
@@ -193,15 +192,15 @@ def test_redis_cluster_clients_never_cause_a_switch_and_keep_their_refusals() ->
 # Availability
 
 
-def lose_majority(cluster: Cluster, survivor: int) -> None:
+def lose_majority(cluster: SimulatedCluster, survivor: int) -> None:
     for number in {1, 2, 3} - {survivor}:
-        cluster.world.hosts[number].die()
+        cluster.kill(number)
     cluster.run(4.0)
 
 
 @pytest.mark.parametrize("is_primary", [True, False])
 def test_a_store_that_has_only_needed_single_slots_is_served_by_the_last_node(is_primary: bool) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.fill()
     assert cluster.ask(1, *ONE_KEY) == 1
     assert run(cluster.client(1, 1), CROSS_SLOT["undeclared keys"][0]) == 1
@@ -216,22 +215,22 @@ def test_a_store_that_has_only_needed_single_slots_is_served_by_the_last_node(is
 
 @pytest.mark.parametrize("is_primary", [True, False])
 def test_a_store_that_has_only_needed_single_slots_keeps_the_writes_of_both_sides_of_a_partition(is_primary: bool) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert cluster.ask(1, *ONE_KEY) == 1
     cluster.run(0.3)
     alone = cluster.primary() if is_primary else cluster.primary() % 3 + 1
     others = sorted({1, 2, 3} - {alone})
-    cluster.world.wires.separate([alone], others, one_way=False)
-    cluster.until(lambda: not cluster.state.members[alone].is_alive and alone in cluster.serving(), step=0.1)
+    cluster.partition([alone], others)
+    cluster.wait(lambda: not cluster.state.members[alone].is_alive and alone in cluster.serving(), step=0.1)
     assert [cluster.ask(alone, "SET", "minority", 1), cluster.ask(others[0], "SET", "majority", 2)] == [b"OK", b"OK"]
-    cluster.world.wires.heal()
-    cluster.until(lambda: cluster.state.members[alone].may_be_primary, step=0.1)
+    cluster.heal()
+    cluster.wait(lambda: cluster.state.members[alone].may_be_primary, step=0.1)
     assert cluster.ask(others[0], "MGET", "minority", "majority") == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("need", [UNDECLARED, ("HYPERCACHE.STORE", "SET", 0, "SHARDING", "off")])
 def test_a_store_needs_the_majority_from_the_moment_that_it_needs_one_primary(need: tuple[object, ...]) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert run(cluster.client(1), [ONE_KEY, need]) in (1, b"OK")
     cluster.run(0.3)
     lose_majority(cluster, cluster.primary())
@@ -239,10 +238,10 @@ def test_a_store_needs_the_majority_from_the_moment_that_it_needs_one_primary(ne
 
 
 def test_the_first_script_stops_waiting_for_the_switch_when_the_majority_is_lost() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     client = cluster.client(1)
     client.send(*ONE_KEY)
-    cluster.until(lambda: cluster.state.plan and cluster.node(1).control.state.plan, step=0.001)
+    cluster.wait(lambda: cluster.state.plan and cluster.node(1).control.state.plan, step=0.001)
     lose_majority(cluster, 1)
     assert client.replies == [1]
 
@@ -256,7 +255,7 @@ def test_the_first_script_stops_waiting_for_the_switch_when_the_majority_is_lost
 def test_a_key_moves_between_an_unsharded_and_a_sharded_database(
     command: tuple[str, ...], source: int, target: int, at_primary: bool
 ) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.set_sharding("off")
     client = cluster.client(cluster.primary() if at_primary else cluster.primary() % 3 + 1, source)
     for key in "abcdef":
@@ -266,7 +265,7 @@ def test_a_key_moves_between_an_unsharded_and_a_sharded_database(
 
 
 def test_move_never_writes_a_key_at_a_node_that_is_not_its_primary() -> None:
-    cluster = Cluster(3, "cluster.sharding=on")
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
     cluster.set_sharding("off")
     replies = [run(cluster.client(1), [("SET", key, "v"), ("MOVE", key, 1)]) for key in "abcdefgh"]
     assert {str(reply) for reply in replies} == {
@@ -277,19 +276,19 @@ def test_move_never_writes_a_key_at_a_node_that_is_not_its_primary() -> None:
 
 
 def test_a_transaction_may_select_another_database() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     client = cluster.client(cluster.primary())
     assert run(client, [("MULTI",), ("INCR", "a"), ("SELECT", 1), ("INCR", "a"), ("EXEC",)]) == [1, b"OK", 1]
     assert cluster.state.layout.unsharded == ("db1", "default")
 
 
 def test_swapdb_reaches_the_replicas() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     primary = cluster.primary()
     assert run(cluster.client(primary), [("MSET", "a", 0, "b", 0), ("SELECT", 1), ("SET", "a", 1), ("SWAPDB", 0, 1)]) == b"OK"
     cluster.run(0.3)
-    cluster.world.hosts[primary].die()
-    cluster.until(lambda: not cluster.state.members[primary].is_alive, step=0.1)
+    cluster.kill(primary)
+    cluster.wait(lambda: not cluster.state.members[primary].is_alive, step=0.1)
     values = [cluster.client(primary % 3 + 1, index).ask("MGET", "a", "b") for index in (0, 1)]
     assert values == [[b"1", None], [b"0", b"0"]]
 
@@ -300,7 +299,7 @@ def test_swapdb_reaches_the_replicas() -> None:
 @pytest.mark.parametrize("case", CROSS_SLOT)
 def test_a_single_node_records_cross_slot_use(case: str) -> None:
     commands, expected = CROSS_SLOT[case]
-    cluster = Cluster(1)
+    cluster = SimulatedCluster(1)
     client = cluster.client(1)
     # The compiled core runs only scripts that are already loaded, and a connection keeps what it knows of its store.
     for command in commands:
@@ -312,7 +311,7 @@ def test_a_single_node_records_cross_slot_use(case: str) -> None:
 
 
 def test_a_recorded_store_stays_unsharded_when_the_cluster_grows_and_status_says_so() -> None:
-    cluster = Cluster(1, "replication.replicas=2")
+    cluster = SimulatedCluster(1, "replication.replicas=2")
     cluster.fill()
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
     grow(cluster, 3)
@@ -325,7 +324,7 @@ def test_a_recorded_store_stays_unsharded_when_the_cluster_grows_and_status_says
 
 
 def test_a_store_without_the_record_is_sharded_again_when_the_cluster_grows() -> None:
-    cluster = Cluster(2, "replication.replicas=2")
+    cluster = SimulatedCluster(2, "replication.replicas=2")
     cluster.fill()
     assert cluster.ask(1, *ONE_KEY) == 1
     assert cluster.state.layout.unsharded == ("default",)
@@ -337,7 +336,7 @@ def test_a_store_without_the_record_is_sharded_again_when_the_cluster_grows() ->
 
 
 def test_sharding_on_clears_the_record() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
     cluster.set_sharding("on")
     cluster.set_sharding("auto")
@@ -348,11 +347,11 @@ def test_sharding_on_clears_the_record() -> None:
 
 
 def test_stores_are_sharded_while_a_member_runs_an_earlier_release() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
     proxy = AddMember(9, "", NodeKind.PROXY, int(CAPABILITIES & ~Capability.UNSHARDED), boot=1, vnodes=0)
     cluster.node(1).control.propose(proposal(proxy))
-    cluster.until(lambda: cluster.serving() == [1, 2, 3], 1.0)
+    cluster.wait(lambda: cluster.serving() == [1, 2, 3], 1.0)
     assert str(cluster.ask(2, "MSETNX", "x", 1, "y", 2)).startswith("CROSSSLOT")
     cluster.node(1).control.propose(proposal(msgspec.structs.replace(proxy, capabilities=int(CAPABILITIES), boot=2)))
-    cluster.until(lambda: cluster.serving() == [cluster.primary()], 1.0)
+    cluster.wait(lambda: cluster.serving() == [cluster.primary()], 1.0)

@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
-
-from .simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +19,7 @@ class Expiring:
     """A cluster with keys that expire one by one, and the events that its nodes publish."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, size: int, *settings: str) -> None:
-        self.cluster = cluster = Cluster(size, *settings)
+        self.cluster = cluster = SimulatedCluster(size, *settings)
         self.events: list[bytes] = []
         monkeypatch.setattr(KeyspaceEvents, "happened", self._happened)
         for number in cluster.running():
@@ -49,12 +48,12 @@ def test_the_new_primary_publishes_the_keys_that_expired_during_a_failover(shard
     expiring = Expiring(monkeypatch, 3, f"cluster.sharding={sharding}")
     expiring.fill(50)
     expiring.run(0.6)
-    expiring.cluster.world.hosts[expiring.cluster.primary()].die()
+    expiring.cluster.kill(expiring.cluster.primary())
     expiring.run(5.0)
     assert sorted(expiring.events) == sorted(KEYS)
 
 
-def switch(mode: str) -> Callable[[Cluster], object]:
+def switch(mode: str) -> Callable[[SimulatedCluster], object]:
     return lambda cluster: cluster.client(1).send("HYPERCACHE.STORE", "SET", 0, "SHARDING", mode)
 
 
@@ -68,7 +67,7 @@ def switch(mode: str) -> Callable[[Cluster], object]:
     ],
 )
 def test_a_planned_change_loses_no_event_that_the_old_primary_is_behind_with(
-    size: int, sharding: str, change: Callable[[Cluster], object], monkeypatch: pytest.MonkeyPatch
+    size: int, sharding: str, change: Callable[[SimulatedCluster], object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     expiring = Expiring(monkeypatch, size, f"cluster.sharding={sharding}")
     cluster = expiring.cluster
@@ -97,7 +96,7 @@ def test_an_expiry_does_not_delete_a_key_that_was_renewed_across_a_partition(
     write = ("HSETEX", "session", "EX", 6, "FIELDS", 1, "f", "old") if of_field else ("SET", "session", "old", "EX", 6)
     assert cluster.ask(1, *write) in (1, b"OK")
     expiring.run(0.1)
-    cluster.world.wires.separate([3], [1, 2], one_way=False)
+    cluster.partition([3], [1, 2])
     expiring.run(4.0)
     assert cluster.ask(1, "SET", "session", "new") == b"OK"
     isolated = cluster.node(3).keyspace.stores["default"]
@@ -107,8 +106,8 @@ def test_an_expiry_does_not_delete_a_key_that_was_renewed_across_a_partition(
         isolated._tombstones.ttl_ms = 1000
     expiring.run(2.5)
     assert (len(isolated), expiring.events) == (0, [] if of_field else [b"session"])
-    cluster.world.wires.heal()
-    cluster.until(lambda: cluster.state.members[3].may_be_primary, step=0.1)
+    cluster.heal()
+    cluster.wait(lambda: cluster.state.members[3].may_be_primary, step=0.1)
     assert [cluster.ask(number, "GET", "session") for number in (1, 2, 3)] == [b"new"] * 3
 
 

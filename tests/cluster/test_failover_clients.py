@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 pytestmark = pytest.mark.few_slots
 
 
 def test_exec_after_a_failover_runs_unless_a_watched_key_was_written() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.set_sharding("off")
     primary = cluster.primary()
     other = next(number for number in cluster.running() if number != primary)
@@ -23,8 +23,8 @@ def test_exec_after_a_failover_runs_unless_a_watched_key_was_written() -> None:
     for command in (("INCR", "changed"), ("INCR", "gone before"), ("DEL", "gone before")):
         cluster.ask(other, *command)
     cluster.run(0.1)
-    cluster.world.hosts[primary].die()
-    cluster.until(lambda: len(cluster.serving()) == 1)
+    cluster.kill(primary)
+    cluster.wait(lambda: len(cluster.serving()) == 1)
     for command in (("INCR", "gone after"), ("DEL", "gone after")):
         assert cluster.ask(other, *command) == 1
     results = [[client.ask(*command) for command in (("MULTI",), ("INCR", "n"), ("EXEC",))][-1] for client in clients]
@@ -32,23 +32,23 @@ def test_exec_after_a_failover_runs_unless_a_watched_key_was_written() -> None:
 
 
 def test_commands_in_flight_to_a_frozen_primary_end_with_the_failover() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.set_sharding("off")
     primary = cluster.primary()
     other = next(number for number in cluster.running() if number != primary)
     assert cluster.ask(other, "SET", "k", 1) == b"OK"
     cluster.run(0.1)
     reader, writer = cluster.client(other), cluster.client(other)
-    cluster.world.hosts[primary].sleep()
+    cluster.pause(primary)
     reader.send("GET", "k")
     writer.send("INCR", "n")
-    cluster.until(lambda: reader.replies and writer.replies, FORWARD_TIMEOUT_SECONDS - 1)
+    cluster.wait(lambda: reader.replies and writer.replies, FORWARD_TIMEOUT_SECONDS - 1)
     assert reader.replies == [b"1"]
     assert str(writer.replies[0]).endswith("(it is down); the write may or may not have happened")
 
 
 def test_script_load_in_a_forwarded_transaction_replies_with_the_digest() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.set_sharding("off")
     client = cluster.client(cluster.primary() % 3 + 1)
     for command in (["MULTI"], ["SCRIPT", "LOAD", "return 1"], ["INCR", "a"]):

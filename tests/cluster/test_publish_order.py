@@ -7,8 +7,7 @@ import pytest
 from hypercache.limits import PUBLISH_ORDER_MAX_SECONDS
 from hypercache.resp import Session
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD
-
-from .simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 SCRIPT = ("EVAL", "return redis.call('PUBLISH', 'news', 'P')", 1, "key")
 AT_PRIMARY: dict[str, list[tuple[object, ...]]] = {
@@ -23,7 +22,7 @@ class Triangle:
     """A client, the primary and a subscriber on three nodes."""
 
     def __init__(self) -> None:
-        self.cluster = cluster = Cluster(3, "cluster.sharding=off")
+        self.cluster = cluster = SimulatedCluster(3, "cluster.sharding=off")
         self.primary = cluster.primary()
         self.origin, self.third = sorted({1, 2, 3} - {self.primary})
         self.client = cluster.client(self.origin)
@@ -66,7 +65,7 @@ def test_commands_that_cannot_publish_do_not_wait_for_messages() -> None:
 
 def test_a_frozen_subscriber_node_delays_a_reply_only_up_to_the_limit() -> None:
     triangle = Triangle()
-    triangle.cluster.world.hosts[triangle.third].sleep()
+    triangle.cluster.pause(triangle.third)
     assert PUBLISH_ORDER_MAX_SECONDS <= triangle.run([SCRIPT]) < PUBLISH_ORDER_MAX_SECONDS + 0.5
 
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from .simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 
 @pytest.mark.parametrize("sharding", ["on", "off"])
 def test_a_restarted_founder_does_not_serve_from_the_ring_that_it_founded(sharding: str) -> None:
-    cluster = Cluster(1, f"cluster.sharding={sharding}")
+    cluster = SimulatedCluster(1, f"cluster.sharding={sharding}")
     world, founder = cluster.world, cluster.world.hosts[1]
     alone_at = world.log.last
     for _ in range(2):
         world.add(0.0)
-    cluster.until(lambda: len(cluster.state.voters) == len(cluster.state.ring) == 3 and cluster.state.plan is None, step=0.1)
+    cluster.wait(lambda: len(cluster.state.voters) == len(cluster.state.ring) == 3 and cluster.state.plan is None, step=0.1)
     founder.die()
-    cluster.until(lambda: not cluster.state.members[1].is_alive, step=0.1)
+    cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.1)
     assert cluster.ask(2, "SET", "counter", 10) == b"OK"
 
     founder.applied = alone_at
@@ -26,5 +26,5 @@ def test_a_restarted_founder_does_not_serve_from_the_ring_that_it_founded(shardi
     client.send("INCR", "counter")
     cluster.run(1.0)
     world.log.lagging.clear()
-    cluster.until(lambda: client.replies)
+    cluster.wait(lambda: client.replies)
     assert client.replies == [11]

@@ -8,10 +8,10 @@ import pytest
 
 from hypercache.limits import READY_NO_LEADER_SECONDS
 from hypercache.testing.cluster.raft_log import SimulatedLog
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 
-def probes(cluster: Cluster, number: int) -> tuple[bool, bool]:
+def probes(cluster: SimulatedCluster, number: int) -> tuple[bool, bool]:
     """Return whether a node is ready, and whether it passes SENTINEL CKQUORUM."""
     node, reply = cluster.node(number), cluster.ask(number, "SENTINEL", "CKQUORUM", "mymaster")
     assert isinstance(reply, bytes) or str(reply).startswith("NOQUORUM")
@@ -21,19 +21,19 @@ def probes(cluster: Cluster, number: int) -> tuple[bool, bool]:
 @pytest.mark.parametrize("sharding", ["on", "off"])
 @pytest.mark.parametrize("stop", ["graceful", "kill"])
 def test_two_nodes_serve_after_one_of_them_restarts_while_the_third_is_down(sharding: str, stop: str) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.set_sharding(sharding)
     cluster.fill()
     cluster.run(0.1)
     hosts = cluster.world.hosts
     hosts[3].die()
-    cluster.until(lambda: not cluster.state.members[3].is_alive, step=0.1)
+    cluster.wait(lambda: not cluster.state.members[3].is_alive, step=0.1)
     if stop == "graceful":
         stepped_back = cluster.node(2).control.step_back()
-        cluster.until(lambda: stepped_back.called)
+        cluster.wait(lambda: stepped_back.called)
     hosts[2].die()
     hosts[2].start()
-    cluster.until(lambda: probes(cluster, 2) == (True, True), step=0.1)
+    cluster.wait(lambda: probes(cluster, 2) == (True, True), step=0.1)
     assert cluster.is_filled(1)
     assert cluster.is_filled(2)
 
@@ -49,29 +49,29 @@ def test_two_nodes_serve_after_one_of_them_restarts_while_the_third_is_down(shar
     ],
 )
 def test_the_last_of_three_nodes_is_ready_only_if_it_serves_every_store(command: str, is_ready: bool) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", *command.split()) == b"OK"
     cluster.run(3.0)
     assert probes(cluster, 1) == (True, True)
     for number in (2, 3):
-        cluster.world.hosts[number].die()
+        cluster.kill(number)
     cluster.run(3.0)
     assert probes(cluster, 1) == (is_ready, False)
-    cluster.world.hosts[2].start()
-    cluster.until(lambda: probes(cluster, 1) == (True, True), step=0.1)
+    cluster.start(2)
+    cluster.wait(lambda: probes(cluster, 1) == (True, True), step=0.1)
 
 
 def test_the_survivor_of_two_nodes_stays_ready_with_an_unsharded_store() -> None:
-    cluster = Cluster(2)
+    cluster = SimulatedCluster(2)
     cluster.set_sharding("off")
-    cluster.world.hosts[2].die()
+    cluster.kill(2)
     cluster.run(READY_NO_LEADER_SECONDS + 2)
     assert cluster.ask(1, "SET", "key", "value") == b"OK"
     assert probes(cluster, 1) == (True, False)
 
 
 def test_a_restarted_node_that_knows_no_members_passes_no_probe() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     host = cluster.world.hosts[2]
     host.die()
     host.applied = 0
@@ -83,7 +83,7 @@ def test_a_restarted_node_that_knows_no_members_passes_no_probe() -> None:
 
 @pytest.mark.parametrize("level", ["async", "quorum"])
 def test_probes_tolerate_an_election_but_not_one_without_end(level: str) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "locks", "LEVEL", level) == b"OK"
     cluster.run(1.0)
     with patch.object(SimulatedLog, "_elect", lambda self: None):
@@ -92,4 +92,4 @@ def test_probes_tolerate_an_election_but_not_one_without_end(level: str) -> None
         assert probes(cluster, 2) == (True, True)
         cluster.run(READY_NO_LEADER_SECONDS)
         assert probes(cluster, 2) == (level == "async", False)
-    cluster.until(lambda: probes(cluster, 2) == (True, True), step=0.1)
+    cluster.wait(lambda: probes(cluster, 2) == (True, True), step=0.1)

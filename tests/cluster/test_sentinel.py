@@ -12,7 +12,7 @@ from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECO
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.wire.messages import Publish
-from tests.cluster import simulated
+from tests.harness.simulated import SimulatedCluster
 from tests.resp.exchange import request
 
 NODES = (1, 2, 3)
@@ -46,7 +46,7 @@ class Client:
         pytest.fail(f"no reply to {command}")
 
 
-class Cluster(simulated.Cluster):
+class Sentinels(SimulatedCluster):
     def __init__(self, nodes=3, *settings):
         super().__init__(nodes, *settings)
         self.numbers = {tuple(host.address.split(":")): number for number, host in self.world.hosts.items()}
@@ -79,7 +79,7 @@ class Cluster(simulated.Cluster):
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return Sentinels()
 
 
 def test_all_nodes_name_the_primary_of_the_default_store_under_any_name(cluster):
@@ -122,7 +122,7 @@ def test_the_successor_of_a_dead_primary_is_named_at_once_and_announced_once(clu
     cluster.set_sharding("off")
     primary, one, other = cluster.roles()
     subscriber = cluster.subscriber(one)
-    cluster.world.hosts[primary].die()
+    cluster.kill(primary)
     cluster.run(0.3)
     successor = cluster.named(one)
     assert successor == cluster.named(other) != primary
@@ -152,11 +152,11 @@ def listen_to_all(cluster, number):
 
 
 def test_a_frozen_primary_and_its_return_cause_the_events_of_sentinel():
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = Sentinels(3, "cluster.sharding=off")
     primary, one, other = cluster.roles()
     heard = listen_to_all(cluster, one)
-    cluster.world.hosts[primary].sleep()
-    cluster.until(lambda: heard, 2.0)
+    cluster.pause(primary)
+    cluster.wait(lambda: heard, 2.0)
     successor = cluster.named(one)
     old, new, third = (f"n{number}" for number in (primary, successor, one + other - successor))
     assert heard[:8] == [
@@ -176,8 +176,8 @@ def test_a_frozen_primary_and_its_return_cause_the_events_of_sentinel():
     }
     cluster.run(3)
     heard.clear()
-    cluster.world.hosts[primary].wake()
-    cluster.until(lambda: heard)
+    cluster.resume(primary)
+    cluster.wait(lambda: heard)
     assert heard[:2] == [f"-sdown slave {old} {old} @ default {new}", f"-sdown sentinel ID {old} @ default {new}"]
 
 
@@ -206,11 +206,11 @@ def test_an_event_that_another_node_passes_on_is_dropped(cluster):
 
 @pytest.mark.parametrize("nodes", [3, 4])
 def test_connected_slaves_is_the_number_of_replicas_that_wait_can_confirm(nodes):
-    cluster = Cluster(nodes, "cluster.sharding=off")
+    cluster = Sentinels(nodes, "cluster.sharding=off")
     primary = cluster.named(1)
     for number in cluster.running():
         assert "connected_slaves:2\r\n" in cluster.reply(number, "INFO", "replication")
-    cluster.world.hosts[next(iter(cluster.flags(primary, "replicas")))].die()
+    cluster.kill(next(iter(cluster.flags(primary, "replicas"))))
     cluster.run(0.3)
     assert "connected_slaves:1\r\n" in cluster.reply(primary, "INFO", "replication")
 
@@ -220,7 +220,7 @@ def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
     if unsharded:
         cluster.set_sharding("off")
     primary, one, _ = cluster.roles()
-    cluster.world.wires.separate([primary], NODES)
+    cluster.partition([primary], NODES)
     cluster.run(4)
     assert cluster.named(primary) is None
     assert "s_down" in cluster.reply(primary, "SENTINEL", "masters")[0]["flags"]
@@ -234,16 +234,16 @@ def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
 
 
 def test_the_survivor_of_two_nodes_names_itself():
-    cluster = Cluster(2)
+    cluster = Sentinels(2)
     primary, other = cluster.roles()
-    cluster.world.hosts[primary].die()
+    cluster.kill(primary)
     cluster.run(6)
     assert cluster.named(other) == other
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_failover_moves_the_primary_for_good_and_loses_no_write(nodes):
-    cluster = Cluster(nodes)
+    cluster = Sentinels(nodes)
     cluster.set_sharding("off")
     primary, other, *_ = cluster.roles()
     subscriber, writer = cluster.subscriber(other), Client(cluster, primary)
@@ -271,7 +271,7 @@ def test_failover_sent_to_every_node_in_turn_moves_the_primary_of_a_sharded_stor
 
 
 def test_failover_needs_another_replica():
-    assert Cluster(1).reply(1, "SENTINEL", "failover", "mymaster").startswith("NOGOODSLAVE")
+    assert Sentinels(1).reply(1, "SENTINEL", "failover", "mymaster").startswith("NOGOODSLAVE")
 
 
 def test_events_name_only_the_most_recent_aliases(cluster):
@@ -308,7 +308,7 @@ def test_only_the_new_connections_of_a_host_that_asked_for_replicas_see_a_replic
 
 
 def test_a_frozen_node_does_not_delay_the_list_of_replicas(cluster):
-    cluster.world.hosts[3].sleep()
+    cluster.pause(3)
     before = cluster.world.clock.seconds()
     assert len(cluster.reply(1, "SENTINEL", "replicas", "mymaster")) == 2
     assert cluster.world.clock.seconds() - before < 0.1
@@ -326,41 +326,41 @@ def test_all_clients_see_the_actual_role_if_so_configured(cluster):
 @pytest.mark.parametrize("phase", [0.0, 0.125, 0.25, 0.375])
 def test_a_frozen_primary_is_replaced_as_soon_as_its_silence_is_too_long(phase):
     # Only heartbeats: the detector adapts to the intervals that it sees, and occasional other traffic makes some of them longer.
-    cluster = Cluster(3, "cluster.sharding=off", "replication.repair_interval=86400")
+    cluster = Sentinels(3, "cluster.sharding=off", "replication.repair_interval=86400")
     cluster.run(3 + phase)
     primary, other, _ = cluster.roles()
-    cluster.world.hosts[primary].sleep()
+    cluster.pause(primary)
     cluster.run(2.15)
     assert cluster.node(other).sharding.ring.primary_of("default") not in (0, primary)
 
 
 def test_clients_are_sent_to_the_successor_of_a_frozen_primary_before_the_failover():
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = Sentinels(3, "cluster.sharding=off")
     primary, other, _ = cluster.roles()
-    cluster.world.hosts[primary].sleep()
+    cluster.pause(primary)
     cluster.run(1.55)
     assert cluster.named(other) not in (None, primary)
     assert cluster.node(other).sharding.ring.primary_of("default") == primary
 
 
 def test_a_read_that_was_forwarded_to_a_frozen_primary_is_repeated_at_the_failover():
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = Sentinels(3, "cluster.sharding=off")
     cluster.run(3)
     primary, other, _ = cluster.roles()
     assert cluster.reply(other, "SET", "a", 1) == "OK"
     cluster.run(0.5)
-    cluster.world.hosts[primary].sleep()
+    cluster.pause(primary)
     before = cluster.world.clock.seconds()
     assert cluster.reply(other, "GET", "a") == "1"
     assert cluster.world.clock.seconds() - before < 3
 
 
 def test_a_pop_that_waits_for_a_failover_takes_no_job_once_its_client_has_disconnected():
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = Sentinels(3, "cluster.sharding=off")
     primary, other, _ = cluster.roles()
     assert cluster.reply(other, "RPUSH", "jobs", "job") == 1
     cluster.run(0.5)
-    cluster.world.hosts[primary].die()
+    cluster.kill(primary)
     cluster.run(0.1)
     worker = Client(cluster, other)
     worker.send("BRPOP", "jobs", 0)
@@ -370,7 +370,7 @@ def test_a_pop_that_waits_for_a_failover_takes_no_job_once_its_client_has_discon
 
 
 def test_a_stopping_node_hands_out_no_more_jobs_but_lets_workers_record_theirs():
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = Sentinels(3, "cluster.sharding=off")
     primary, other, _ = cluster.roles()
     blocked, later, busy = (Client(cluster, other) for _ in range(3))
     blocked.send("BRPOP", "jobs", 0)

@@ -10,14 +10,13 @@ from hypercache.cluster_state.commands import SetAnchor, proposal
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.limits import STALL_CONFIRM_SECONDS
 from hypercache.slots import SLOTS, slot_of
-
-from .simulated import KEYS, Cluster
+from tests.harness.simulated import KEYS, SimulatedCluster
 
 
 class Counters:
     """Clients that increment keys without a pause, through some nodes."""
 
-    def __init__(self, cluster: Cluster, numbers: list[int]) -> None:
+    def __init__(self, cluster: SimulatedCluster, numbers: list[int]) -> None:
         self.confirmed = dict.fromkeys(KEYS[:6], 0)
         self.errors: list[Any] = []
         self._cluster = cluster
@@ -51,7 +50,7 @@ class Counters:
 
 
 def test_one_node_serves_all_slots_of_an_unsharded_store_and_other_stores_stay_sharded() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.fill()
     cluster.set_sharding("off", "db0")
     primary = cluster.primary()
@@ -61,7 +60,7 @@ def test_one_node_serves_all_slots_of_an_unsharded_store_and_other_stores_stay_s
 
 
 def test_numbered_stores_share_a_primary_and_named_stores_use_the_slot_of_their_name() -> None:
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     primaries = cluster.node(1).sharding.ring.view.primaries
     name = next(name for name in (f"s{n}" for n in range(99)) if primaries[slot_of(name.encode())] != cluster.primary())
     assert cluster.ask(2, "HYPERCACHE.STORE", "CREATE", name) == b"OK"
@@ -72,7 +71,7 @@ def test_numbered_stores_share_a_primary_and_named_stores_use_the_slot_of_their_
 
 
 def test_cluster_clients_see_all_slots_of_an_unsharded_store_at_its_primary() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     sharded = cluster.ask(2, "CLUSTER", "SLOTS")
     cluster.set_sharding("off")
     [(first, last, (host, *_))] = cluster.ask(2, "CLUSTER", "SLOTS")
@@ -81,39 +80,39 @@ def test_cluster_clients_see_all_slots_of_an_unsharded_store_at_its_primary() ->
 
 
 def test_a_switch_moves_the_data_if_there_are_more_nodes_than_replicas() -> None:
-    cluster = Cluster(4, "replication.replicas=2", "replication.repair_interval=1")
+    cluster = SimulatedCluster(4, "replication.replicas=2", "replication.repair_interval=1")
     cluster.fill()
     cluster.set_sharding("off")
     assert cluster.is_filled(1)
     assert cluster.ask(2, "SET", "late", "v") == b"OK"
     assert cluster.ask(cluster.primary(), "WAIT", 1, 1000) == 1
-    cluster.until(lambda: cluster.counts() == [0, 0, len(KEYS) + 1, len(KEYS) + 1])
+    cluster.wait(lambda: cluster.counts() == [0, 0, len(KEYS) + 1, len(KEYS) + 1])
     cluster.set_sharding("on")
     assert cluster.is_filled(3)
-    cluster.until(lambda: sum(cluster.counts()) == 2 * (len(KEYS) + 1))
+    cluster.wait(lambda: sum(cluster.counts()) == 2 * (len(KEYS) + 1))
     assert cluster.serving() == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize("mode", ["off", "on"])
 def test_the_reply_to_a_switch_waits_for_a_slow_node(mode: str) -> None:
-    cluster = Cluster(4, f"cluster.sharding={'on' if mode == 'off' else 'off'}")
+    cluster = SimulatedCluster(4, f"cluster.sharding={'on' if mode == 'off' else 'off'}")
     before = cluster.state.layout
     client = cluster.client(1)
     client.send("HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
-    cluster.until(lambda: cluster.node(4).control.state.plan, step=0.001)
+    cluster.wait(lambda: cluster.node(4).control.state.plan, step=0.001)
     cluster.world.log.lagging.add(4)
-    cluster.until(lambda: cluster.state.layout != before, step=0.0001)
-    cluster.world.hosts[4].sleep()
+    cluster.wait(lambda: cluster.state.layout != before, step=0.0001)
+    cluster.pause(4)
     cluster.world.log.lagging.clear()
     cluster.run(0.3)
     assert (cluster.node(1).control.state.layout, client.replies) == (cluster.state.layout, [])
-    cluster.world.hosts[4].wake()
-    cluster.until(lambda: client.replies, step=0.001)
+    cluster.resume(4)
+    cluster.wait(lambda: client.replies, step=0.001)
     assert client.replies == [b"OK"]
 
 
 def test_a_store_that_is_created_again_does_not_inherit_its_sharding() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "SHARDING", "off") == b"OK"
     assert cluster.state.layout.unsharded == ("jobs",)
     assert cluster.ask(1, "HYPERCACHE.STORE", "DROP", "jobs") == b"OK"
@@ -134,7 +133,7 @@ def test_a_store_that_is_created_again_does_not_inherit_its_sharding() -> None:
     ],
 )
 def test_invalid_choices_are_refused(command: str, error: str) -> None:
-    assert str(Cluster(1).ask(1, "HYPERCACHE.STORE", *command.split())).startswith(error)
+    assert str(SimulatedCluster(1).ask(1, "HYPERCACHE.STORE", *command.split())).startswith(error)
 
 
 # Switches
@@ -142,7 +141,7 @@ def test_invalid_choices_are_refused(command: str, error: str) -> None:
 
 @pytest.mark.parametrize("size", [3, 4])
 def test_switching_both_ways_loses_no_write(size: int) -> None:
-    cluster = Cluster(size)
+    cluster = SimulatedCluster(size)
     counters = Counters(cluster, cluster.running())
     for mode in ("off", "on", "off"):
         cluster.run(0.1)
@@ -151,37 +150,37 @@ def test_switching_both_ways_loses_no_write(size: int) -> None:
 
 
 def test_another_anchor_moves_the_primary_without_loss() -> None:
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     before, counters = cluster.primary(), Counters(cluster, [1, 2, 3])
     slot, after = next(each for each in enumerate(cluster.node(1).sharding.ring.view.primaries) if each[1] != before)
     cluster.node(2).control.propose(proposal(SetAnchor("db1", slot)))
-    cluster.until(lambda: cluster.serving() == cluster.serving("db1") == [after])
+    cluster.wait(lambda: cluster.serving() == cluster.serving("db1") == [after])
     counters.check()
 
 
 def test_a_primary_that_steps_down_hands_over_without_a_comparison() -> None:
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     old = cluster.primary()
     counters = Counters(cluster, [1, 2, 3])
     cluster.run(0.2)
     cluster.node(old).control.step_back()
-    cluster.until(lambda: cluster.serving() not in ([], [old]))
+    cluster.wait(lambda: cluster.serving() not in ([], [old]))
     handover = cluster.node(cluster.primary()).sharding.handover.of("default").handover
     assert (handover.compared, handover.given_up) == (0, 0)
     counters.check()
 
 
 def test_a_switch_that_moves_no_data_does_not_wait_for_a_dead_node() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.fill()
     victim = cluster.primary()
     cluster.run(0.1)
-    cluster.world.hosts[victim].die()
-    cluster.until(lambda: not cluster.state.members[victim].is_alive)
+    cluster.kill(victim)
+    cluster.wait(lambda: not cluster.state.members[victim].is_alive)
     cluster.set_sharding("off")
     assert cluster.serving() == [cluster.primary()]
-    cluster.world.hosts[victim].start()
-    cluster.until(lambda: cluster.serving() == [victim])
+    cluster.start(victim)
+    cluster.wait(lambda: cluster.serving() == [victim])
     assert cluster.is_filled(victim)
 
 
@@ -192,31 +191,31 @@ def test_a_switch_that_moves_no_data_does_not_wait_for_a_dead_node() -> None:
     [(3, 1), *(pytest.param(*each, marks=pytest.mark.deterministic) for each in ((3, 2), (3, 3), (4, 1), (4, 2), (4, 3), (4, 4)))],
 )
 def test_a_switch_survives_the_death_of_each_node_in_each_phase(mode: str, phase: str, size: int, victim: int) -> None:
-    cluster = Cluster(size)
+    cluster = SimulatedCluster(size)
     if mode == "on":
         cluster.set_sharding("off")
     cluster.fill()
     cluster.run(0.1)
     before = cluster.state.layout
     cluster.client(1).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
-    cluster.until(lambda: cluster.state.plan if phase == "plan" else cluster.state.layout != before, step=0.001)
-    cluster.world.hosts[victim].die()
-    cluster.until(lambda: not cluster.state.members[victim].is_alive, step=0.1)
+    cluster.wait(lambda: cluster.state.plan if phase == "plan" else cluster.state.layout != before, step=0.001)
+    cluster.kill(victim)
+    cluster.wait(lambda: not cluster.state.members[victim].is_alive, step=0.1)
     assert cluster.is_filled(cluster.running()[0])
-    cluster.world.hosts[victim].start()
-    cluster.until(lambda: cluster.state.layout != before and len(in_sync(cluster.state)) == size, step=0.1)
+    cluster.start(victim)
+    cluster.wait(lambda: cluster.state.layout != before and len(in_sync(cluster.state)) == size, step=0.1)
     cluster.run(0.3)
     assert len(cluster.serving()) == (1 if mode == "off" else size)
     assert cluster.is_filled(victim)
 
 
 def test_an_abandoned_switch_changes_nothing() -> None:
-    cluster = Cluster(4)
+    cluster = SimulatedCluster(4)
     cluster.fill()
     primaries = cluster.node(1).sharding.ring.view.primaries
     cluster.world.log.lagging.update((2, 3, 4))
     cluster.client(1).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
-    cluster.until(lambda: cluster.state.plan)
+    cluster.wait(lambda: cluster.state.plan)
     cluster.set_sharding("on")
     cluster.world.log.lagging.clear()
     cluster.run(1.0)
@@ -226,22 +225,22 @@ def test_an_abandoned_switch_changes_nothing() -> None:
 
 
 def test_the_new_primary_serves_no_slot_while_any_waits_for_its_handover() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     primary = cluster.primary()
     slow = next(number for number in (2, 3) if number != primary)
     cluster.client(1).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
-    cluster.until(lambda: cluster.node(slow).control.state.plan, step=0.001)
+    cluster.wait(lambda: cluster.node(slow).control.state.plan, step=0.001)
     cluster.world.log.lagging.add(slow)
-    cluster.until(lambda: cluster.node(primary).sharding.ring.view.of("default").unsharded)
+    cluster.wait(lambda: cluster.node(primary).sharding.ring.view.of("default").unsharded)
     cluster.run(0.5)
     assert cluster.serving() == [slow]
     assert primary in cluster.serving("db1")
     cluster.world.log.lagging.clear()
-    cluster.until(lambda: cluster.serving() == [primary], 1.0)
+    cluster.wait(lambda: cluster.serving() == [primary], 1.0)
 
 
 def test_a_restarted_node_that_has_forgotten_the_switch_does_not_refuse_a_cross_slot_command() -> None:
-    cluster = Cluster(3, "cluster.sharding=on")
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
     sharded_at = cluster.world.log.last
     cluster.set_sharding("off")
     host = cluster.world.hosts[next(number for number in (2, 3) if number != cluster.primary())]
@@ -253,7 +252,7 @@ def test_a_restarted_node_that_has_forgotten_the_switch_does_not_refuse_a_cross_
     client.send("MSETNX", "a", 1, "b", 2)
     cluster.run(1.0)
     cluster.world.log.lagging.clear()
-    cluster.until(lambda: client.replies)
+    cluster.wait(lambda: client.replies)
     assert client.replies == [1]
 
 
@@ -262,40 +261,40 @@ def test_a_restarted_node_that_has_forgotten_the_switch_does_not_refuse_a_cross_
 
 @pytest.mark.parametrize("on_partition", ["serve", "refuse"])
 def test_an_unsharded_store_is_never_served_on_both_sides_of_a_partition(on_partition: str) -> None:
-    cluster = Cluster(3, "cluster.sharding=off", f"cluster.on_partition={on_partition}")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", f"cluster.on_partition={on_partition}")
     old = cluster.primary()
     others = [number for number in (1, 2, 3) if number != old]
-    cluster.world.wires.separate([old], others, one_way=False)
+    cluster.partition([old], others)
     for _ in range(120):
         cluster.run(0.05)
         assert len(cluster.serving()) <= 1
     assert cluster.serving() == [cluster.primary()] != [old]
     assert cluster.node(old).sharding.ring.primary_of("default") == 0
     assert cluster.ask(others[0], "SET", "k", "majority") == b"OK"
-    cluster.world.wires.heal()
-    cluster.until(lambda: old in cluster.serving())
+    cluster.heal()
+    cluster.wait(lambda: old in cluster.serving())
     assert cluster.ask(old, "GET", "k") == b"majority"
 
 
 def test_the_primary_stops_before_the_majority_could_replace_it() -> None:
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     old = cluster.primary()
-    cluster.world.wires.separate([old], [number for number in (1, 2, 3) if number != old], one_way=False)
+    cluster.partition([old], [number for number in (1, 2, 3) if number != old])
     cluster.run(1.51)
     cluster.node(old).keyspace.before_advance()
     assert cluster.serving() == []
     assert not any(cluster.node(number).control.status()["members"][old - 1]["suspected_by"] for number in (1, 2, 3))
-    cluster.world.wires.heal()
-    cluster.until(lambda: cluster.serving() == [old])
+    cluster.heal()
+    cluster.wait(lambda: cluster.serving() == [old])
 
 
 def test_a_stalled_primary_without_a_leader_does_not_resume_an_unsharded_store() -> None:
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     old = cluster.primary()
-    cluster.world.hosts[old].sleep()
-    cluster.until(lambda: cluster.primary() != old, step=0.1)
-    cluster.world.wires.separate([old], [number for number in (1, 2, 3) if number != old], one_way=False)
-    cluster.world.hosts[old].wake()
+    cluster.pause(old)
+    cluster.wait(lambda: cluster.primary() != old, step=0.1)
+    cluster.partition([old], [number for number in (1, 2, 3) if number != old])
+    cluster.resume(old)
     for _ in range(int(20 * (STALL_CONFIRM_SECONDS + 1))):
         cluster.run(0.05)
         assert old not in cluster.serving()
@@ -303,11 +302,11 @@ def test_a_stalled_primary_without_a_leader_does_not_resume_an_unsharded_store()
 
 @pytest.mark.parametrize(("on_partition", "fails_over"), [("serve", True), ("refuse", False)])
 def test_two_nodes_fail_over_only_if_they_may_serve_without_a_majority(on_partition: str, fails_over: bool) -> None:
-    cluster = Cluster(2, "cluster.sharding=off", f"cluster.on_partition={on_partition}")
+    cluster = SimulatedCluster(2, "cluster.sharding=off", f"cluster.on_partition={on_partition}")
     cluster.fill()
     cluster.run(0.1)
     old = cluster.primary()
-    cluster.world.hosts[old].die()
+    cluster.kill(old)
     cluster.run(4.0)
     assert cluster.serving() == ([3 - old] if fails_over else [])
     assert not fails_over or cluster.is_filled(3 - old)

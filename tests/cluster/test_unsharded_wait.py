@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 
 @pytest.fixture
 def cluster():
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     cluster.run(1)
     return cluster
 
@@ -31,17 +31,17 @@ def test_a_failed_replica_neither_delays_nor_fails_wait_at_the_primary(cluster, 
 def test_a_frozen_replica_does_not_delay_wait_at_the_other_replica(cluster):
     one, other = replicas(cluster)
     client = cluster.client(one)
-    cluster.world.hosts[other].sleep()
+    cluster.pause(other)
     assert [client.ask("SET", "key", 1), client.ask("WAIT", 1, 400)] == [b"OK", 1]
 
 
 def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhile(cluster):
     primary = cluster.primary()
     client = cluster.client(primary)
-    cluster.world.wires.separate([primary], replicas(cluster))
+    cluster.partition([primary], replicas(cluster))
     assert client.ask("SET", "key", 1) == b"OK"
-    cluster.until(lambda: cluster.primary() != primary)
-    cluster.world.wires.heal()
+    cluster.wait(lambda: cluster.primary() != primary)
+    cluster.heal()
     cluster.run(10)
     assert cluster.primary() == primary
     assert client.ask("WAIT", 1, 100) == 0
@@ -51,11 +51,11 @@ def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhil
 def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_while_it_was_frozen(cluster, later):
     primary = cluster.primary()
     client, host = cluster.client(primary), cluster.world.hosts[primary]
-    cluster.world.wires.separate([primary], replicas(cluster))
+    cluster.partition([primary], replicas(cluster))
     assert client.ask("SET", "key", 1) == b"OK"
     host.sleep()
     cluster.run(3)
-    cluster.world.wires.heal()
+    cluster.heal()
     host.wake()
     cluster.run(later)
     assert client.ask("WAIT", 1, 1000) == 0

@@ -7,7 +7,7 @@ import pytest
 from hypercache.limits import ARGUMENT_MIN_BYTES, MIB, OPERATION_LOG_KEY_MAX_BYTES, TRANSACTION_MAX_BYTES
 from hypercache.resp.commands.server import transactions
 from hypercache.store.operation_log import OperationLog
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 from tests.resp.exchange import EngineClient, request
 
 COUNT = 1_100_000
@@ -54,7 +54,7 @@ def test_sadd_and_del_with_over_a_million_arguments() -> None:
 @pytest.mark.trial
 @pytest.mark.parametrize("queued", [False, True], ids=["alone", "in MULTI"])
 def test_such_a_command_is_forwarded_and_replicated(queued: bool) -> None:
-    cluster = Cluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     primary = cluster.node(1).sharding.ring.primary_of("default")
     client = cluster.client(primary % 3 + 1)
     command = "RPUSH", "list", *["x"] * COUNT

@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.slots import SLOTS
 from hypercache.store import Keyspace, Store
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 from tests.resp.exchange import EngineClient, request
 from tests.store.stores import NOW, POLICIES, make_keyspace, never, store_of
 
@@ -109,7 +109,7 @@ def test_a_replica_evicts_its_own_keys_of_another_store_only_if_they_are_older(o
 
 @pytest.mark.parametrize("sharding", ["off", "on"])
 def test_an_idle_database_gives_way_on_three_nodes(sharding: str) -> None:
-    cluster = Cluster(3, f"cluster.sharding={sharding}")
+    cluster = SimulatedCluster(3, f"cluster.sharding={sharding}")
     idle, busy, value = cluster.client(1, 1), cluster.client(1), "x" * 100_000
     for number in range(70):
         assert idle.ask("SET", number, value) == b"OK"

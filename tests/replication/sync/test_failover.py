@@ -12,12 +12,12 @@ from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 pytestmark = pytest.mark.few_slots
 
 
-class Bank(Cluster):
+class Bank(SimulatedCluster):
     """Three accounts in one slot, or in an unsharded store. `first`, `second` and `third` are their replicas, in order."""
 
     def __init__(self, sharding: str, *settings: str, size: int = 3) -> None:
@@ -55,7 +55,7 @@ class Bank(Cluster):
             stores = {number: self.node(number).keyspace.stores["default"] for number in self.running() if number != self.first}
             return [number for number, store in stores.items() if store.owned is None or store.owned[slot]]
 
-        self.until(serving, step=0.002)
+        self.wait(serving, step=0.002)
         return serving()[0]
 
     def settle(self, expected: list[int]) -> None:
@@ -66,7 +66,7 @@ class Bank(Cluster):
             assert all(sum(self.balances(number)) == 300 for number in live if number != self.first)
             return len(live) == len(self.replicas) and self.state.members[self.first].boot == self.world.hosts[self.first].starts
 
-        self.until(is_settled)
+        self.wait(is_settled)
         assert self.balances(self.first) == expected
         self.run(4.0)
         assert [self.balances(number) for number in self.replicas] == [expected] * len(self.replicas)
@@ -81,11 +81,11 @@ def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: st
     bank = Bank(sharding)
     bank.stall(bank.second)
     bank.transfer(bank.first, 0, 1, 10)
-    bank.until(lambda: bank.balances(bank.third) == [90, 110, 100])
-    bank.world.hosts[bank.first].die()
+    bank.wait(lambda: bank.balances(bank.third) == [90, 110, 100])
+    bank.kill(bank.first)
     if restart:
-        bank.world.hosts[bank.first].start()
-    bank.until(lambda: not bank.state.members[bank.first].may_be_primary, step=0.002)
+        bank.start(bank.first)
+    bank.wait(lambda: not bank.state.members[bank.first].may_be_primary, step=0.002)
     began = bank.world.clock.seconds()
     assert bank.successor() == bank.second
     assert bank.world.clock.seconds() - began < 0.1
@@ -107,7 +107,7 @@ def test_a_failover_waits_for_a_busy_replica_that_is_ahead() -> None:
         return response
 
     with patch.object(failover, "answer", withhold):
-        bank.world.hosts[bank.first].die()
+        bank.kill(bank.first)
         for _ in range(12):
             link.postpone_timeouts(link.factory.clock.seconds())
             bank.run(1.0)
@@ -121,9 +121,9 @@ def test_a_restarted_primary_does_not_catch_up_before_its_failover() -> None:
     bank = Bank("off")
     bank.stall(bank.second)
     bank.transfer(bank.first, 0, 1, 10)
-    bank.until(lambda: bank.balances(bank.third) == [90, 110, 100])
-    bank.world.hosts[bank.first].die()
-    bank.world.hosts[bank.first].start()
+    bank.wait(lambda: bank.balances(bank.third) == [90, 110, 100])
+    bank.kill(bank.first)
+    bank.start(bank.first)
     with patch.object(Reconciler, "_member_update", lambda self, state: None):
         bank.run(1.0)
         assert not bank.node(bank.first).sharding.replication.groups.is_in_sync
@@ -134,8 +134,8 @@ def test_the_successor_sends_the_other_replica_what_that_lacks() -> None:
     bank = Bank("off")
     bank.stall(bank.third)
     bank.transfer(bank.first, 0, 1, 10)
-    bank.until(lambda: bank.balances(bank.second) == [90, 110, 100])
-    bank.world.hosts[bank.first].die()
+    bank.wait(lambda: bank.balances(bank.second) == [90, 110, 100])
+    bank.kill(bank.first)
     bank.transfer(bank.successor(), 1, 2, 5)
     bank.run(0.05)
     assert bank.balances(bank.third) == [90, 105, 105]
@@ -161,14 +161,14 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
         record: Any = bank.node(bank.first).keyspace.stores["default"].record(key := bank.accounts[2].encode())
         second.keyspace.stores["default"].apply_put(key, record.value, 0, record.stamp)
         second.sharding.replication.inbound.by_node[bank.first].torn = True
-    bank.world.hosts[bank.first].die()
-    bank.until(lambda: not bank.state.members[bank.first].may_be_primary)
+    bank.kill(bank.first)
+    bank.wait(lambda: not bank.state.members[bank.first].may_be_primary)
     began = bank.world.clock.seconds()
     assert bank.successor() == bank.third
     assert bank.world.clock.seconds() - began < (1.0 if cause == "full" else 0.2)
     assert bank.balances(bank.third) == [90, 110, 100]
     second.keyspace.maxmemory = 0
-    bank.until(lambda: bank.state.members[bank.second].may_be_primary)
+    bank.wait(lambda: bank.state.members[bank.second].may_be_primary)
     assert bank.balances(bank.second) == bank.balances(bank.third) == [90, 110, 100]
 
 
@@ -178,7 +178,7 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
     # The catch-up takes longer than the return to the cluster.
     bank = Bank(sharding, "replication.rebalance_rate=100000")
     host, others = bank.world.hosts[bank.first], [bank.second, bank.third]
-    bank.world.wires.separate([bank.first], others)
+    bank.partition([bank.first], others)
     bank.transfer(bank.first, 0, 1, 10)
     assert bank.ask(bank.first, "SET", bank.accounts[0] + "-new", "x" * 60_000) == b"OK"
     if fault == "pause":
@@ -186,11 +186,11 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
     elif fault != "partition":
         host.die(durable=True)
     if fault == "quick restart":
-        bank.world.wires.heal()
+        bank.heal()
         host.start()
     bank.transfer(bank.successor(), 1, 2, 5)
     bank.node(bank.first if host.alive else bank.second).sharding.replication.anti_entropy.pace.spend(600_000)
-    bank.world.wires.heal()
+    bank.heal()
     host.wake()
     if not host.alive:
         host.start()
@@ -200,7 +200,7 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
 
 def test_a_primary_that_hears_but_is_not_heard_stops_before_it_gets_its_successors_writes() -> None:
     bank = Bank("off")
-    bank.world.wires.separate([bank.first], [bank.second, bank.third], one_way=True)
+    bank.partition([bank.first], [bank.second, bank.third], one_way=True)
     bank.transfer(bank.first, 0, 1, 10)
     bank.run(2.1)
     assert bank.first not in bank.serving()
@@ -216,8 +216,8 @@ def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> 
     bank.stall(bank.second, bank.third)
     bank.transfer(bank.first, 0, 1, 10)
     stale: Any = bank.node(bank.first).keyspace.stores["default"].record(key := bank.accounts[0].encode())
-    bank.world.hosts[bank.first].die(durable=True)
-    bank.world.hosts[bank.first].start()
+    bank.kill(bank.first, durable=True)
+    bank.start(bank.first)
     bank.successor()
     bank.settle([100, 100, 100])
     assert not bank.node(bank.first).keyspace.stores["default"].is_later(key, stale.stamp)
@@ -227,18 +227,18 @@ def test_one_of_two_nodes_discards_what_the_other_had_not_replicated_before_its_
     bank = Bank("off", size=2)
     bank.stall(bank.second)
     bank.transfer(bank.first, 0, 1, 10)
-    bank.world.hosts[bank.first].die(durable=True)
+    bank.kill(bank.first, durable=True)
     bank.transfer(bank.successor(), 1, 2, 5)
-    bank.world.hosts[bank.first].start()
+    bank.start(bank.first)
     bank.settle([100, 95, 105])
 
 
 def test_a_sharded_store_still_merges_single_keys_after_a_partition() -> None:
     bank = Bank("on")
-    bank.world.wires.separate([bank.first], [bank.second, bank.third])
+    bank.partition([bank.first], [bank.second, bank.third])
     bank.successor()
     assert bank.ask(bank.first, "SET", "bank", "written in the minority") == b"OK"
-    bank.world.wires.heal()
+    bank.heal()
     bank.settle([100, 100, 100])
     assert bank.counts() == [4, 4, 4]
 
@@ -251,9 +251,9 @@ def test_the_only_copy_of_a_key_is_not_discarded() -> None:
     for number in (bank.second, bank.third):
         bank.node(number).sharding.replication.inbound.by_node[bank.first].torn = True
     assert store.peek(bank.accounts[0].encode()) == b"90"
-    bank.world.hosts[bank.first].die(durable=True)
-    bank.world.hosts[bank.first].start()
-    bank.until(lambda: all(bank.balances(number) == [90, 110, 100] for number in bank.replicas))
+    bank.kill(bank.first, durable=True)
+    bank.start(bank.first)
+    bank.wait(lambda: all(bank.balances(number) == [90, 110, 100] for number in bank.replicas))
 
 
 def test_a_readonly_client_is_served_by_the_primary_while_its_replica_is_torn() -> None:
@@ -274,14 +274,14 @@ def fail_with_a_stale_write(bank: Bank) -> None:
     """Kill the primary with a transfer that only its log has."""
     bank.stall(*bank.replicas[1:])
     bank.transfer(bank.first, 0, 1, 30)
-    bank.world.hosts[bank.first].die(durable=True)
+    bank.kill(bank.first, durable=True)
 
 
 def restart(bank: Bank, *numbers: int, durable: bool) -> None:
     for number in numbers:
-        bank.world.hosts[number].die(durable=durable)
+        bank.kill(number, durable=durable)
     for number in numbers:
-        bank.world.hosts[number].start()
+        bank.start(number)
 
 
 def await_in_sync(bank: Bank, *numbers: int) -> None:
@@ -289,7 +289,7 @@ def await_in_sync(bank: Bank, *numbers: int) -> None:
         member = bank.state.members[number]
         return member.may_be_primary and member.boot == bank.world.hosts[number].starts
 
-    bank.until(lambda: all(map(is_in_sync, numbers)), seconds=40, step=0.05)
+    bank.wait(lambda: all(map(is_in_sync, numbers)), seconds=40, step=0.05)
     bank.run(1.0)
 
 
@@ -310,24 +310,24 @@ def test_a_stale_write_stays_discarded_after_each_successor_has_restarted(shardi
     for number in (bank.second, bank.third):
         restart(bank, number, durable=durable)
         await_in_sync(bank, number)
-    bank.world.hosts[bank.first].start()
+    bank.start(bank.first)
     await_balances(bank, [100, 95, 105])
 
 
 @both
 def test_a_successor_that_was_down_during_the_failover_discards_a_stale_write(sharding: str) -> None:
     bank = Bank(sharding)
-    bank.world.hosts[bank.second].die(durable=True)
-    bank.until(lambda: not bank.state.members[bank.second].is_alive, step=0.1)
+    bank.kill(bank.second, durable=True)
+    bank.wait(lambda: not bank.state.members[bank.second].is_alive, step=0.1)
     # The primary may have to catch up in that failover. Then it would not be the primary when it fails.
-    bank.until(lambda: bank.state.failovers[bank.second].is_agreed)
+    bank.wait(lambda: bank.state.failovers[bank.second].is_agreed)
     await_in_sync(bank, bank.first, bank.third)
     fail_with_a_stale_write(bank)
-    bank.world.hosts[bank.second].start()
-    bank.until(lambda: not bank.state.members[bank.first].is_alive, step=0.1)
+    bank.start(bank.second)
+    bank.wait(lambda: not bank.state.members[bank.first].is_alive, step=0.1)
     await_in_sync(bank, bank.second)
     bank.transfer(bank.second, 1, 2, 5)
-    bank.world.hosts[bank.first].start()
+    bank.start(bank.first)
     await_balances(bank, [100, 95, 105])
 
 
@@ -342,8 +342,8 @@ def test_a_stale_write_stays_discarded_after_all_nodes_were_down(sharding: str, 
     if order == "successors first":
         await_in_sync(bank, bank.second, bank.third)
     elif order == "one successor never":
-        bank.world.hosts[bank.third].die()
-    bank.world.hosts[bank.first].start()
+        bank.kill(bank.third)
+    bank.start(bank.first)
     await_balances(bank, [100, 95, 105])
 
 
@@ -351,16 +351,16 @@ def test_a_stale_write_stays_discarded_after_all_nodes_were_down(sharding: str, 
 def test_a_stale_write_stays_discarded_after_its_node_has_left_the_ring(fault: str) -> None:
     bank = Bank("off", "raft.out_after=2")
     host = bank.world.hosts[bank.first]
-    bank.world.wires.separate([bank.first], [bank.second, bank.third])
+    bank.partition([bank.first], [bank.second, bank.third])
     bank.transfer(bank.first, 0, 1, 30)
     host.sleep() if fault == "pause" else host.die(durable=True)
-    bank.until(lambda: not bank.state.in_ring(bank.first), step=0.1)
+    bank.wait(lambda: not bank.state.in_ring(bank.first), step=0.1)
     bank.transfer(bank.second, 1, 2, 5)
     restart(bank, bank.second, durable=True)
     await_in_sync(bank, bank.second)
-    bank.world.wires.heal()
+    bank.heal()
     host.wake() if fault == "pause" else host.start()
-    bank.until(lambda: bank.state.in_ring(bank.first), step=0.1)
+    bank.wait(lambda: bank.state.in_ring(bank.first), step=0.1)
     await_balances(bank, [100, 95, 105])
 
 
@@ -374,7 +374,7 @@ def test_a_failed_node_keeps_its_data_if_its_successors_have_lost_theirs(replica
     restart(bank, *bank.replicas[1:], durable=False)
     if order == "successors first":
         await_in_sync(bank, *bank.replicas[1:])
-    bank.world.hosts[bank.first].start()
+    bank.start(bank.first)
     await_balances(bank, [70, 130, 100])
 
 
@@ -383,9 +383,9 @@ def test_a_log_from_before_the_failover_does_not_discard_the_failed_nodes_writes
     hosts = bank.world.hosts
     hosts[bank.second].die(durable=True)
     bank.transfer(bank.first, 0, 1, 30)
-    bank.until(lambda: bank.balances(bank.third) == [70, 130, 100])
+    bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100])
     hosts[bank.first].die(durable=True)
-    bank.until(lambda: (record := bank.state.failovers.get(bank.first)) and record.is_agreed, step=0.1)
+    bank.wait(lambda: (record := bank.state.failovers.get(bank.first)) and record.is_agreed, step=0.1)
     hosts[bank.third].die()
     hosts[bank.second].start()
     await_in_sync(bank, bank.second)
@@ -399,9 +399,9 @@ def test_an_older_copy_of_a_log_does_not_discard_the_failed_nodes_writes(restart
     hosts, disk = bank.world.hosts, bank.world.hosts[bank.second].disk
     copy = disk.capture(), list(disk.ends)
     bank.transfer(bank.first, 0, 1, 30)
-    bank.until(lambda: bank.balances(bank.second) == bank.balances(bank.third) == [70, 130, 100])
+    bank.wait(lambda: bank.balances(bank.second) == bank.balances(bank.third) == [70, 130, 100])
     hosts[bank.first].die(durable=True)
-    bank.until(lambda: (record := bank.state.failovers.get(bank.first)) and len(record.logged) == 2, step=0.1)
+    bank.wait(lambda: (record := bank.state.failovers.get(bank.first)) and len(record.logged) == 2, step=0.1)
     hosts[bank.third].die()
     hosts[bank.second].die(durable=True)
     disk.images, disk.ends = copy
@@ -412,15 +412,15 @@ def test_an_older_copy_of_a_log_does_not_discard_the_failed_nodes_writes(restart
 
 
 def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_other_nodes() -> None:
-    cluster = Cluster(3, "replication.replicas=1", "raft.out_after=2", "replication.repair_interval=2")
+    cluster = SimulatedCluster(3, "replication.replicas=1", "raft.out_after=2", "replication.repair_interval=2")
     cluster.fill()
-    cluster.world.hosts[3].die(durable=True)
-    cluster.until(lambda: not cluster.state.in_ring(3), step=0.1)
-    cluster.world.hosts[2].die(durable=True)
-    cluster.world.hosts[2].start()
+    cluster.kill(3, durable=True)
+    cluster.wait(lambda: not cluster.state.in_ring(3), step=0.1)
+    cluster.kill(2, durable=True)
+    cluster.start(2)
     cluster.run(5.0)
-    cluster.world.hosts[3].start()
-    cluster.until(lambda: cluster.state.in_ring(3), step=0.1)
+    cluster.start(3)
+    cluster.wait(lambda: cluster.state.in_ring(3), step=0.1)
     cluster.run(1.0)
     assert cluster.is_filled(1)
 
@@ -430,7 +430,7 @@ def test_a_primary_that_restarts_in_the_middle_of_a_handover_is_compared_with_fi
     bank.stall(bank.second, bank.third)
     bank.transfer(bank.first, 0, 1, 30)
     stepped_back = bank.node(bank.first).control.step_back()
-    bank.until(lambda: stepped_back.called)
+    bank.wait(lambda: stepped_back.called)
     bank.run(0.02)
     restart(bank, bank.first, durable=True)
     # Its own catch-up would deliver the transfer, but too late.
@@ -448,30 +448,30 @@ def test_a_unit_that_anti_entropy_has_overtaken_leaves_the_replica_torn() -> Non
     assert bank.ask(bank.first, "MSET", *[word for number in range(200) for word in (number, "x" * 10_000)]) == b"OK"
     bank.transfer(bank.first, 0, 1, 30)
     RecordTransfer(replication.anti_entropy, bank.second, "default", [bank.accounts[0].encode()], lambda *_: None, urgent=True)
-    bank.until(lambda: bank.balances(bank.second) == [70, 100, 100], step=0.0002)
+    bank.wait(lambda: bank.balances(bank.second) == [70, 100, 100], step=0.0002)
     assert stream[bank.first].position == position
-    bank.until(lambda: not stream[bank.first].torn, step=0.0002)
+    bank.wait(lambda: not stream[bank.first].torn, step=0.0002)
     assert bank.balances(bank.second) == [70, 130, 100]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_a_stale_write_stays_discarded_in_a_slot_that_its_node_does_not_get_back(fault: str) -> None:
-    cluster = Cluster(3, "replication.replicas=2", "raft.out_after=2", "replication.repair_interval=30")
+    cluster = SimulatedCluster(3, "replication.replicas=2", "raft.out_after=2", "replication.repair_interval=30")
     host, view = cluster.world.hosts[3], cluster.node(3).sharding.ring.view
     keys = [key for number in range(200) if view.primaries[slot_of((key := f"{{{number}}}").encode())] == 3]
     assert cluster.ask(3, "MSET", *[word for key in keys for word in (key, "replicated")]) == b"OK"
     cluster.run(0.1)
-    cluster.world.wires.separate([3], [1, 2])
+    cluster.partition([3], [1, 2])
     assert cluster.ask(3, "MSET", *[word for key in keys for word in (key, "stale")]) == b"OK"
     host.sleep() if fault == "pause" else host.die(durable=True)
-    cluster.until(lambda: not cluster.state.in_ring(3), step=0.1)
+    cluster.wait(lambda: not cluster.state.in_ring(3), step=0.1)
     for _ in range(2):
         cluster.world.add(0.0)
-    cluster.until(lambda: len(cluster.state.ring) == 4, step=0.1)
-    cluster.world.wires.heal()
+    cluster.wait(lambda: len(cluster.state.ring) == 4, step=0.1)
+    cluster.heal()
     host.wake() if fault == "pause" else host.start()
-    cluster.until(lambda: cluster.state.in_ring(3) and sum(cluster.counts()) == 2 * len(keys), seconds=70, step=0.5)
+    cluster.wait(lambda: cluster.state.in_ring(3) and sum(cluster.counts()) == 2 * len(keys), seconds=70, step=0.5)
     assert len(cluster.node(3).keyspace.stores["default"]) < len(keys)
     assert set(cluster.ask(1, "MGET", *keys)) == {b"replicated"}
 
@@ -482,7 +482,7 @@ def test_repair_does_not_overtake_a_transaction_that_is_long_in_transit(sharding
     bank.stall(bank.second, bank.third)
     bank.transfer(bank.first, 0, 1, 30)
     bank.run(6.0)
-    bank.world.hosts[bank.first].die(durable=True)
+    bank.kill(bank.first, durable=True)
     successor = bank.successor()
     assert bank.node(successor).sharding.replication.failover.failed[bank.first].outcome is Outcome.IN_SYNC
     assert bank.balances(successor) == [100, 100, 100]
@@ -498,6 +498,6 @@ def test_a_replica_stays_in_sync_while_it_is_repaired(size: int) -> None:
     bank.run(0.1)
     store.drop_slot(slot_of(b"bank"))
     store.apply_put(b"{bank}c", b"100", 0, 1)
-    bank.until(lambda: primary.repair.repaired or replica.inbound.is_torn(bank.first), step=0.0002)
+    bank.wait(lambda: primary.repair.repaired or replica.inbound.is_torn(bank.first), step=0.0002)
     assert not replica.inbound.is_torn(bank.first)
     assert (bank.balances(bank.second), store.peek(b"{bank}history")) == ([100, 100, 0], b"x" * size)

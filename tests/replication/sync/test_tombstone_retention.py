@@ -6,14 +6,14 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 
 pytestmark = [pytest.mark.few_slots, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("end", ["snapshot", "tombstone_ttl"])
 def test_a_tombstone_stays_until_the_next_snapshot_or_its_ttl(end: str) -> None:
-    cluster = Cluster(3, "replication.tombstone_ttl=150")
+    cluster = SimulatedCluster(3, "replication.tombstone_ttl=150")
     host = cluster.world.hosts[2]
 
     def tombstones() -> int:
@@ -26,4 +26,4 @@ def test_a_tombstone_stays_until_the_next_snapshot_or_its_ttl(end: str) -> None:
         assert tombstones() == 3
         if end == "snapshot":
             unsaved_since.return_value = 0
-        cluster.until(lambda: not tombstones(), seconds=30 if end == "snapshot" else 100, step=1.0)
+        cluster.wait(lambda: not tombstones(), seconds=30 if end == "snapshot" else 100, step=1.0)

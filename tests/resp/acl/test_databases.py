@@ -10,7 +10,7 @@ from hypercache.net.auth.users_file import UsersFile
 from hypercache.resp.acl.commands import change_request
 from hypercache.resp.acl.users import Change
 from hypercache.resp.execution.refusing_log import RefusingLog
-from tests.cluster.simulated import Cluster
+from tests.harness.simulated import SimulatedCluster
 from tests.resp.client_port import Door
 from tests.resp.exchange import EngineClient
 
@@ -102,7 +102,7 @@ def test_changed_rules_apply_to_a_queued_transaction() -> None:
 
 
 def test_forwarded_transactions_and_scripts_are_checked_in_the_database_that_they_select() -> None:
-    cluster = Cluster(2, "cluster.sharding=off")
+    cluster = SimulatedCluster(2, "cluster.sharding=off")
     number = 3 - cluster.primary()
     users = cluster.node(number).server.users
     rules = b"on nopass ~* -@all +select +multi +exec +eval (~* -@all +set db=0)"
@@ -167,7 +167,7 @@ def test_database_rules_are_refused_while_a_member_does_not_know_them() -> None:
 
 
 def test_blocked_client_is_released_when_it_loses_its_database() -> None:
-    cluster = Cluster(1)
+    cluster = SimulatedCluster(1)
     server = cluster.node(1).server
     server.users.take({"u": b"on nopass ~* +@all db=0"})
     replies: list[object] = []
@@ -175,7 +175,7 @@ def test_blocked_client_is_released_when_it_loses_its_database() -> None:
     connection.ask(b"AUTH", b"u", b"x")
     connection.ask(b"BLPOP", b"k", b"0")
     server.users.take({"u": b"on nopass ~* +@all db=1"})
-    cluster.until(lambda: len(replies) == 2)
+    cluster.wait(lambda: len(replies) == 2)
     assert str(replies[-1]) == "NOPERM No permissions to access database"
 
 

@@ -1,0 +1,165 @@
+"""A cluster of simulated nodes in virtual time."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from hypercache.slots import slot_of
+from hypercache.testing.cluster.world import World
+from tests.harness.cluster import Cluster, encoded
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Sequence
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.plugin_loader import Plugins
+    from hypercache.testing.cluster.node import SimulatedNode
+
+STEP_SECONDS = 0.01
+REPLY_SECONDS = 10.0
+KEYS = [f"key:{number}" for number in range(24)]
+
+
+class SimulatedClient:
+    """A `tests.harness.cluster.Client` that can also send without waiting."""
+
+    def __init__(self, cluster: SimulatedCluster, number: int, *, clustered: bool) -> None:
+        self.replies: list[Any] = []
+        self._cluster = cluster
+        self._host = cluster.world.hosts[number]
+        self._connection = cluster.node(number).client(self.replies.append, clustered=clustered)
+
+    def send(self, *command: object) -> list[Any]:
+        """Send a command, and return `replies`."""
+        self._host.call_soon(self._connection.ask, *encoded(command))
+        return self.replies
+
+    def ask(self, *command: object) -> Any:
+        self._cluster.wait_reply(self.send(*command))
+        return self.replies.pop()
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+class SimulatedCluster(Cluster):
+    """Nodes with the ids 1 to ``size``, one second after their start. Node 1 leads.
+
+    ``settings`` are ``section.key=value``, and ``ahead`` has each node's clock offset in seconds. A node that is stopped or killed
+    keeps its keys only with ``durable``.
+    """
+
+    def __init__(
+        self, size: int, *settings: str, vnodes: int = 128, ahead: Sequence[float] = (), plugins: Plugins | None = None
+    ) -> None:
+        self.world = World(1, [vnodes] * size, ahead or [0.0] * size, ("resp.databases=2", *settings), plugins)
+        self.world.start()
+        self.run(1.0)
+
+    def start(self, *numbers: int) -> None:
+        for number in numbers:
+            self.world.hosts[number].start()
+
+    def stop(self, *numbers: int, durable: bool = False) -> None:
+        for number in numbers:
+            self.world.hosts[number].stop(durable=durable)
+        self.wait(lambda: not any(self.world.hosts[number].alive for number in numbers))
+
+    def kill(self, *numbers: int, durable: bool = False) -> None:
+        for number in numbers:
+            self.world.hosts[number].die(durable=durable)
+
+    def pause(self, *numbers: int) -> None:
+        for number in numbers:
+            self.world.hosts[number].sleep()
+
+    def resume(self, *numbers: int) -> None:
+        for number in numbers:
+            self.world.hosts[number].wake()
+
+    def partition(self, some: Collection[int], others: Collection[int], *, one_way: bool = False) -> None:
+        self.world.wires.separate(some, others, one_way=one_way)
+
+    def heal(self) -> None:
+        self.world.wires.heal()
+
+    def is_ready(self, number: int) -> bool:
+        node = self.world.hosts[number].node
+        return node is not None and not node.sharding.not_ready_reason(has_leader=bool(node.control.leader))
+
+    def client(self, number: int, store: object = None, *, clustered: bool = False) -> SimulatedClient:
+        client = SimulatedClient(self, number, clustered=clustered)
+        assert store is None or client.ask("SELECT", store) == b"OK"
+        return client
+
+    def wait(self, condition: Callable[[], object], seconds: float = 20.0, step: float = STEP_SECONDS) -> None:
+        end = self.world.clock.seconds() + seconds
+        while not condition():
+            assert self.world.clock.seconds() < end, f"not within {seconds} s"
+            self.run(step)
+
+    # Virtual time
+
+    def run(self, seconds: float) -> None:
+        self.world.clock.advance(seconds)
+
+    def send(self, number: int, *command: object) -> list[Any]:
+        """Send a command on a new connection, and return the list that receives its reply."""
+        return self.client(number).send(*command)
+
+    def wait_reply(self, replies: list[Any]) -> Any:
+        """Return the reply to `send`."""
+        self.wait(lambda: replies, REPLY_SECONDS)
+        return replies[0]
+
+    def ask_and_run(self, number: int, *command: object) -> Any:
+        """Send a command, run for exactly one second, and return the reply, which must have arrived."""
+        replies = self.send(number, *command)
+        self.run(1.0)
+        return replies[0]
+
+    # The nodes' state and data
+
+    @property
+    def state(self) -> ControlState:
+        return self.world.log.state
+
+    def node(self, number: int) -> SimulatedNode:
+        node = self.world.hosts[number].node
+        assert node is not None
+        return node
+
+    def running(self) -> list[int]:
+        return [number for number, host in self.world.hosts.items() if host.is_running]
+
+    def key_of(self, number: int) -> bytes:
+        """Return a key whose primary is the given node."""
+        primaries = self.node(1).sharding.ring.view.primaries
+        return next(key for each in count() if primaries[slot_of(key := b"key%d" % each)] == number)
+
+    def set_sharding(self, mode: str, store: object = "default") -> None:
+        """Switch a store and wait until all nodes serve it that way."""
+        assert self.ask(self.running()[0], "HYPERCACHE.STORE", "SET", store, "SHARDING", mode) == b"OK"
+        self.run(0.3)
+
+    def primary(self, store: str = "default") -> int:
+        """Return a store's primary in the committed state."""
+        ring = self.node(self.world.log.leader or self.running()[0]).sharding.ring
+        return ring.committed.of(store).primaries[ring.anchor_of(store)]
+
+    def serving(self, store: str = "default") -> list[int]:
+        """Return the running nodes that would run a command on some slot of a store."""
+        stores = {number: self.node(number).keyspace.by_name(store, create=True) for number in self.running()}
+        return [number for number, each in stores.items() if each is not None and (each.owned is None or any(each.owned))]
+
+    def counts(self, store: str = "default") -> list[int]:
+        """Return the number of keys that each running node holds, ascending."""
+        return sorted(len(self.node(number).keyspace.stores.get(store) or ()) for number in self.running())
+
+    def fill(self, store: object = None) -> None:
+        client = self.client(self.running()[0], store)
+        assert client.ask("MSET", *[word for key in KEYS for word in (key, key)]) == b"OK"
+
+    def is_filled(self, number: int, store: object = None) -> bool:
+        return bool(self.client(number, store).ask("MGET", *KEYS) == [key.encode() for key in KEYS])
