@@ -15,9 +15,9 @@ from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.store import replica
 from hypercache.values import ValueType, encoded, register, registry
+from tests.harness.simulated import SimulatedCluster
 from tests.persistence.stores.durable_node import DurableClient, DurableNode
 from tests.resp.exchange import EngineClient, request
-from tests.testing.simulated_cluster import SimulatedCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -157,9 +157,9 @@ def test_replicas_get_all_acknowledged_keys() -> None:
     cluster = SimulatedCluster(3)
     sets = [(b"SET", b"%d" % number, b"v") for number in range(100)]
     commands = [*sets[:50], (b"NOTE.SET", b"bad", b"encode"), (b"NOTE.SET", b"good", b"text"), *sets[50:]]
-    replies = [cluster.begin(1, *each) for each in commands]
-    cluster.world.clock.advance(0.1)
-    assert cluster.ask(1, b"WAIT", b"2", b"0") == 2
+    replies = [cluster.send(1, *each) for each in commands]
+    cluster.run(0.1)
+    assert cluster.ask_and_run(1, b"WAIT", b"2", b"0") == 2
     assert "encode of the plug-in type 'note' failed" in str(replies.pop(50))
     assert replies == [[b"OK"]] * 101
     assert [(len(store), store.get(b"good").text) for store in stores(cluster)] == [(101, b"text")] * 3
@@ -172,7 +172,7 @@ def test_wait_does_not_count_a_replica_until_it_accepts_a_write(monkeypatch: pyt
     cluster = SimulatedCluster(3)
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(replica, "decoded_or_opaque", refuse)
-        assert cluster.ask(1, b"NOTE.SET", b"n", b"text") == b"OK"
-        assert [cluster.ask(1, b"WAIT", b"2", b"200") for _ in range(2)] == [0, 0]
-    assert cluster.ask(1, b"WAIT", b"2", b"500") == 2
+        assert cluster.ask_and_run(1, b"NOTE.SET", b"n", b"text") == b"OK"
+        assert [cluster.ask_and_run(1, b"WAIT", b"2", b"200") for _ in range(2)] == [0, 0]
+    assert cluster.ask_and_run(1, b"WAIT", b"2", b"500") == 2
     assert [store.get(b"n").text for store in stores(cluster)] == [b"text"] * 3

@@ -6,70 +6,70 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.testing.simulated_cluster import SimulatedCluster
+from tests.harness.simulated import SimulatedCluster
 
 KEYS = [b"key:%d" % number for number in range(12)]
 
 
 def write(cluster: SimulatedCluster, number: int = 1) -> None:
     for key in KEYS:
-        cluster.begin(number, b"SET", key, b"value")
+        cluster.send(number, b"SET", key, b"value")
 
 
 @pytest.fixture
 def cluster() -> SimulatedCluster:
     cluster = SimulatedCluster(3)
     write(cluster)
-    cluster.world.clock.advance(1.0)
+    cluster.run(1.0)
     return cluster
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
 def test_wait_returns_once_replicas_have_writes_made_through_any_node(cluster: SimulatedCluster, number: int) -> None:
     write(cluster, number)
-    assert cluster.ask(number, b"WAIT", b"2", b"0") == 2
+    assert cluster.ask_and_run(number, b"WAIT", b"2", b"0") == 2
 
 
 def test_wait_for_more_replicas_than_exist_returns_immediately(cluster: SimulatedCluster) -> None:
-    assert cluster.ask(1, b"WAIT", b"9", b"0") == 2
+    assert cluster.ask_and_run(1, b"WAIT", b"9", b"0") == 2
 
 
 def test_single_node_reports_zero_replicas() -> None:
-    assert SimulatedCluster(1).ask(1, b"WAIT", b"1", b"0") == 0
+    assert SimulatedCluster(1).ask_and_run(1, b"WAIT", b"1", b"0") == 0
 
 
 def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(cluster: SimulatedCluster) -> None:
-    cluster.world.hosts[3].sleep()
+    cluster.pause(3)
     write(cluster)
-    late = cluster.begin(1, b"WAIT", b"1", b"300")
-    reply = cluster.begin(1, b"WAIT", b"2", b"0")
-    cluster.world.clock.advance(0.6)
+    late = cluster.send(1, b"WAIT", b"1", b"300")
+    reply = cluster.send(1, b"WAIT", b"2", b"0")
+    cluster.run(0.6)
     assert late == [0]
     assert reply == []
-    cluster.world.hosts[3].wake()
-    cluster.world.clock.advance(1.0)
+    cluster.resume(3)
+    cluster.run(1.0)
     assert reply == [2]
 
 
 def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(cluster: SimulatedCluster) -> None:
     client = cluster.client(1)
-    client(b"MSET", *[part for key in KEYS for part in (key, b"value")])
-    cluster.world.clock.advance(1.0)
-    cluster.world.hosts[3].die()
-    cluster.world.clock.advance(5.0)
+    client.send(b"MSET", *[part for key in KEYS for part in (key, b"value")])
+    cluster.run(1.0)
+    cluster.kill(3)
+    cluster.run(5.0)
     for _ in range(2):
-        replies = client(b"WAIT", b"1", b"0")
-        cluster.world.clock.advance(1.0)
+        replies = client.send(b"WAIT", b"1", b"0")
+        cluster.run(1.0)
     assert replies == [b"OK", 0, 1]
-    assert cluster.ask(1, b"WAIT", b"1", b"0") == 1
+    assert cluster.ask_and_run(1, b"WAIT", b"1", b"0") == 1
 
 
 def test_blocked_wait_returns_zero_when_a_primary_dies(cluster: SimulatedCluster) -> None:
-    cluster.world.hosts[3].sleep()
+    cluster.pause(3)
     write(cluster)
-    reply = cluster.begin(1, b"WAIT", b"2", b"0")
-    cluster.world.hosts[3].die()
-    cluster.world.clock.advance(5.0)
+    reply = cluster.send(1, b"WAIT", b"2", b"0")
+    cluster.kill(3)
+    cluster.run(5.0)
     assert reply == [0]
 
 
@@ -77,12 +77,12 @@ def test_a_copy_counts_once_it_is_acknowledged(cluster: SimulatedCluster) -> Non
     node = cluster.world.hosts[1].node
     assert node is not None
     assert node.server.copies is not None
-    cluster.world.hosts[3].sleep()
+    cluster.pause(3)
     write(cluster)
-    cluster.world.clock.advance(0.01)
+    cluster.run(0.01)
     counts: list[int] = []
     node.server.copies.written.count(node.keyspace.stores["default"], 2, 0.2, counts.append)
-    cluster.world.clock.advance(0.5)
+    cluster.run(0.5)
     assert counts == [1]
 
 
@@ -104,32 +104,32 @@ class Log:
 
 def test_waitaof_waits_for_the_fsync_of_every_replica(cluster: SimulatedCluster) -> None:
     *_, slow = (Log(cluster, number) for number in (1, 2, 3))
-    assert cluster.ask(1, b"WAITAOF", b"1", b"2", b"0") == [1, 2]
+    assert cluster.ask_and_run(1, b"WAITAOF", b"1", b"2", b"0") == [1, 2]
     slow.delayed = []
     write(cluster)
-    reply = cluster.begin(1, b"WAITAOF", b"1", b"2", b"0")
-    cluster.world.clock.advance(0.2)
+    reply = cluster.send(1, b"WAITAOF", b"1", b"2", b"0")
+    cluster.run(0.2)
     assert reply == []
     delayed, slow.delayed = slow.delayed, None
     for done in delayed:
         done(True)
-    cluster.world.clock.advance(0.2)
+    cluster.run(0.2)
     assert reply == [[1, 2]]
 
 
 def test_waitaof_does_not_count_a_node_without_a_log(cluster: SimulatedCluster) -> None:
     Log(cluster, 1), Log(cluster, 2)
     # Node 3 is the primary of some slots, and a replica of the others.
-    assert cluster.ask(1, b"WAITAOF", b"1", b"2", b"200") == [0, 1]
-    assert "appendonly is disabled" in str(cluster.ask(3, b"WAITAOF", b"1", b"0", b"0"))
+    assert cluster.ask_and_run(1, b"WAITAOF", b"1", b"2", b"200") == [0, 1]
+    assert "appendonly is disabled" in str(cluster.ask_and_run(3, b"WAITAOF", b"1", b"0", b"0"))
 
 
 def test_waitaof_confirms_nothing_after_a_primary_has_died(cluster: SimulatedCluster) -> None:
     for number in (1, 2, 3):
         Log(cluster, number)
-    cluster.world.hosts[3].sleep()
+    cluster.pause(3)
     write(cluster)
-    reply = cluster.begin(1, b"WAITAOF", b"1", b"1", b"0")
-    cluster.world.hosts[3].die()
-    cluster.world.clock.advance(5.0)
+    reply = cluster.send(1, b"WAITAOF", b"1", b"1", b"0")
+    cluster.kill(3)
+    cluster.run(5.0)
     assert reply == [[0, 0]]

@@ -11,7 +11,7 @@ from hypercache.limits import KEPT_VALUE_MIN_BYTES
 from hypercache.net.peers import value_references
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.wires import ConnectionEnd
-from tests.testing.simulated_cluster import SimulatedCluster
+from tests.harness.simulated import SimulatedCluster
 
 ASKED, PRIMARY, THIRD = 1, 2, 3
 VALUE = random.Random(1).randbytes(KEPT_VALUE_MIN_BYTES)
@@ -32,9 +32,6 @@ class Counted(SimulatedCluster):
         monkeypatch.setattr(ConnectionEnd, "write", counting)
         primaries = self.node(ASKED).sharding.ring.view.primaries
         self.key = next(key for number in range(99) if primaries[slot_of(key := b"{%d}" % number)] == PRIMARY)
-
-    def node(self, number):
-        return self.world.hosts[number].node
 
     def kept(self, at, peer):
         return self.node(at).cluster_port.link_to(peer).kept
@@ -59,7 +56,7 @@ def cluster(monkeypatch):
 )
 def test_value_is_sent_once_to_each_node(cluster, words):
     named = {b"key": cluster.key, b"other": cluster.key + b"2", b"value": VALUE}
-    cluster.ask(ASKED, *(named.get(word, word) for word in words.split()))
+    cluster.ask_and_run(ASKED, *(named.get(word, word) for word in words.split()))
     value, deadline, _ = cluster.copies(cluster.key)
     assert value == VALUE
     assert bool(deadline) == (b"100" in words)
@@ -68,35 +65,35 @@ def test_value_is_sent_once_to_each_node(cluster, words):
 
 def test_each_value_of_a_command_gets_to_its_key(cluster):
     values = {cluster.key + b"a": VALUE, cluster.key + b"b": VALUE[::-1], cluster.key + b"c": VALUE}
-    cluster.ask(ASKED, b"MSET", *(each for pair in values.items() for each in pair))
+    cluster.ask_and_run(ASKED, b"MSET", *(each for pair in values.items() for each in pair))
     assert {key: cluster.copies(key)[0] for key in values} == values
     assert cluster.values_sent(PRIMARY, ASKED) == 0
 
 
 def test_referenced_value_is_recorded_as_a_base_for_deltas(cluster):
-    cluster.ask(ASKED, b"SET", cluster.key, VALUE)
+    cluster.ask_and_run(ASKED, b"SET", cluster.key, VALUE)
     feed = cluster.node(PRIMARY).sharding.replication.replicator.feeds[ASKED]
     assert feed.writer.versions.of("default", cluster.key) == cluster.copies(cluster.key)[2]
 
 
 def test_hash_collision_is_not_treated_as_a_reference(cluster, monkeypatch):
     monkeypatch.setattr(value_references, "xxh3_64_intdigest", lambda value: 7)
-    cluster.ask(ASKED, b"SET", cluster.key, b"!")
-    cluster.ask(ASKED, b"APPEND", cluster.key, VALUE)
+    cluster.ask_and_run(ASKED, b"SET", cluster.key, b"!")
+    cluster.ask_and_run(ASKED, b"APPEND", cluster.key, VALUE)
     assert cluster.copies(cluster.key)[0] == b"!" + VALUE
 
 
 def test_unresolvable_reference_is_resent_in_full_at_once(cluster):
     kept = cluster.kept(ASKED, PRIMARY)
     kept.value_at = lambda reference: None
-    cluster.begin(ASKED, b"SET", cluster.key, VALUE)
-    cluster.world.clock.advance(0.15)
+    cluster.send(ASKED, b"SET", cluster.key, VALUE)
+    cluster.run(0.15)
     assert cluster.copies(cluster.key)[0] == VALUE
     assert cluster.values_sent(PRIMARY, ASKED) == 1
 
 
 def test_commands_whose_value_was_not_stored_are_released(cluster):
-    cluster.ask(ASKED, b"SET", cluster.key, VALUE, b"XX")
+    cluster.ask_and_run(ASKED, b"SET", cluster.key, VALUE, b"XX")
     assert not cluster.kept(ASKED, PRIMARY)._sent
     assert not cluster.kept(PRIMARY, ASKED)._received
 
@@ -105,9 +102,9 @@ def test_values_over_the_limit_are_replicated_in_full(cluster, monkeypatch):
     monkeypatch.setattr(value_references, "KEPT_COMMANDS_MAX_BYTES", 3 * len(VALUE))
     values = {cluster.key + b"%d" % number: VALUE + b"%d" % number for number in range(4)}
     clients = [cluster.client(ASKED) for _ in values]
-    for ask, (key, value) in zip(clients, values.items(), strict=True):
-        ask(b"SET", key, value)
-    cluster.world.clock.advance(1.0)
+    for client, (key, value) in zip(clients, values.items(), strict=True):
+        client.send(b"SET", key, value)
+    cluster.run(1.0)
     assert {key: cluster.copies(key)[0] for key in values} == values
     assert cluster.values_sent(PRIMARY, ASKED) == 2
 
