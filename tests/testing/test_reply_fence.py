@@ -14,9 +14,10 @@ from hypercache.resp import CommandTable, Session, built_in_commands
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
 from hypercache.routing.command_handler import CommandHandler
+from tests.harness.simulated import SimulatedCluster
 from tests.net.resp_server.test_protocol import Wire
 from tests.resp.exchange import request
-from tests.testing.test_cluster_partitions import Cluster
+from tests.testing.test_cluster_partitions import settled
 
 FAILOVER_SECONDS = 6.0
 STALL_SECONDS = 1.2
@@ -25,7 +26,7 @@ STALL_SECONDS = 1.2
 class Client:
     """A connection to a node's client port. Its command SLOWSET blocks the node before it writes."""
 
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, cluster: SimulatedCluster, number: int) -> None:
         host, node = cluster.world.hosts[number], cluster.node(number)
 
         @command("slowset", 3, "write", "Blocks, and then sets a key.", keys=(1, 1, 1), group="string")
@@ -52,13 +53,13 @@ class Client:
         return self.wire.value(), self.protocol.session.closing
 
 
-def own_key(cluster: Cluster, number: int) -> bytes:
+def own_key(cluster: SimulatedCluster, number: int) -> bytes:
     return b"{%b}" % cluster.key_of(number)
 
 
 @pytest.mark.parametrize("number", [1, 3], ids=["leader", "follower"])
 def test_a_node_that_was_replaced_during_a_command_closes_the_connection(number: int) -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client, key = Client(cluster, number), own_key(cluster, number)
     client.send(("SET", key + b"quick", "v"), ("SLOWSET", key, FAILOVER_SECONDS))
     cluster.run(10.0)
@@ -66,7 +67,7 @@ def test_a_node_that_was_replaced_during_a_command_closes_the_connection(number:
 
 
 def test_a_reply_that_also_waits_for_another_node_is_withheld_too() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client = Client(cluster, 3)
     client.send(("GET", own_key(cluster, 1)), ("SLOWSET", own_key(cluster, 3), FAILOVER_SECONDS))
     cluster.run(10.0)
@@ -74,7 +75,7 @@ def test_a_reply_that_also_waits_for_another_node_is_withheld_too() -> None:
 
 
 def test_a_stall_without_a_failover_delays_the_reply_until_the_replicas_have_the_write() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client, key = Client(cluster, 3), own_key(cluster, 3)
     client.send(("SLOWSET", key, STALL_SECONDS))
     assert client.outcome == (b"", False)
@@ -87,28 +88,28 @@ def test_a_stall_without_a_failover_delays_the_reply_until_the_replicas_have_the
 
 
 def test_the_log_is_read_only_after_the_replicas_have_acknowledged() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client = Client(cluster, 3)
     client.send(("SLOWSET", own_key(cluster, 3), STALL_SECONDS))
-    cluster.world.hosts[2].sleep()
+    cluster.pause(2)
     cluster.run(0.5)
     assert client.outcome == (b"", False)
-    cluster.world.hosts[2].wake()
+    cluster.resume(2)
     cluster.run(REPLY_ACKS_SECONDS / 4)
     assert client.outcome == (OK, False)
 
 
 def test_a_quick_command_needs_no_confirmation() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client = Client(cluster, 3)
     client.send(("SLOWSET", own_key(cluster, 3), 0.5))
     assert client.outcome == (OK, False)
 
 
 def test_a_node_that_is_cut_off_during_a_command_closes_the_connection() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client = Client(cluster, 3)
-    cluster.world.wires.separate([3], [1, 2])
+    cluster.partition([3], [1, 2])
     client.send(("SLOWSET", own_key(cluster, 3), FAILOVER_SECONDS))
     cluster.run(20.0)
     assert client.outcome == (b"", True)
@@ -116,17 +117,17 @@ def test_a_node_that_is_cut_off_during_a_command_closes_the_connection() -> None
 
 @pytest.mark.parametrize(("size", "dead"), [(1, ()), (2, (1,)), (3, (1, 2))])
 def test_a_node_that_serves_alone_replies_at_once(size: int, dead: tuple[int, ...]) -> None:
-    cluster = Cluster(size)
+    cluster = settled(size)
     client, key = Client(cluster, size), own_key(cluster, size)
     for number in dead:
-        cluster.world.hosts[number].die()
+        cluster.kill(number)
     cluster.run(10.0)
     client.send(("SLOWSET", key, FAILOVER_SECONDS))
     assert client.outcome == (OK, False)
 
 
 def test_idle_and_blocked_clients_and_later_commands_outlast_the_failover() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     slow, blocked, late = (Client(cluster, 3) for _ in range(3))
     key = own_key(cluster, 3)
     blocked.send(("BLPOP", key + b"jobs", 0))
@@ -139,7 +140,7 @@ def test_idle_and_blocked_clients_and_later_commands_outlast_the_failover() -> N
 
 
 def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_client() -> None:
-    cluster = Cluster(3)
+    cluster = settled(3)
     client, host, serve = Client(cluster, 1), cluster.world.hosts[3], CommandHandler.handle
 
     def serve_and_block(*arguments: Any) -> Deferred[Any]:
