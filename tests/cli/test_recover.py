@@ -16,7 +16,8 @@ from hypercache.cluster_state.commands import CreateStore
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def recover(directory: Path, *options: str) -> Result:
@@ -24,11 +25,11 @@ def recover(directory: Path, *options: str) -> Result:
 
 
 def start(net: Network, number: int) -> Node:
-    return net.node(number, join=(f"10.0.0.{1 if number > 1 else 2}:7379",), with_consensus=True, node_id=number)
+    return net.node(number, join=(f"10.0.0.{1 if number > 1 else 2}:7379",), node_id=number)
 
 
 def stopped_cluster(net: Network) -> None:
-    nodes = [net.node(1, with_consensus=True, node_id=1), start(net, 2), start(net, 3)]
+    nodes = [net.node(1, node_id=1), start(net, 2), start(net, 3)]
     net.until(lambda: all(len(node.cluster_state.voters) == 3 for node in nodes))
     assert nodes[0].propose(CreateStore("accounts", "raft")).ok
     net.close()

@@ -22,7 +22,8 @@ from hypercache.wire.messages import (
 from tests.cluster.network import RawPeer, connect_raw
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 BASE_ID = 77
 
@@ -37,7 +38,7 @@ def serve(peer: RawPeer, message: Any) -> None:
         peer.send(NodeJoinResponse(Status.SUCCESS, 0, 0))
 
 
-def join(net: Network, node: Node, *, node_id: int = BASE_ID) -> RawPeer:
+def join(net: Network, node: Replica, *, node_id: int = BASE_ID) -> RawPeer:
     peer = connect_raw(net, node, on_message=serve)
     peer.send(NodeJoinRequest(node_id, 0, 1, 0, ""))
     net.run(0.1)
@@ -49,7 +50,7 @@ def received_changes(peer: RawPeer) -> list[tuple[int, bytes, bytes]]:
 
 
 def test_joining_base_peer_gets_existing_data_and_new_writes_as_base_frames(net: Network) -> None:
-    node = net.node(1)
+    node = net.replica(1)
     node.store().put(b"before", b"v")
     peer = join(net, node)
     assert peer.of(NodeJoinResponse) == [NodeJoinResponse(Status.SUCCESS, 0, node.identity.cluster_id)]
@@ -68,7 +69,7 @@ def test_joining_base_peer_gets_existing_data_and_new_writes_as_base_frames(net:
 
 
 def test_flush_is_sent_to_a_base_peer_as_one_delete_per_key(net: Network) -> None:
-    node = net.node(1)
+    node = net.replica(1)
     for number in range(20):
         node.store().put(b"%d" % number, b"v")
     peer = join(net, node)
@@ -82,7 +83,7 @@ def test_flush_is_sent_to_a_base_peer_as_one_delete_per_key(net: Network) -> Non
 
 
 def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(net: Network) -> None:
-    node = net.node(1, outbox=100)
+    node = net.replica(1, outbox=100)
     for number in range(150):
         node.store().put(b"%d" % number, b"v")
     peer = join(net, node)
@@ -94,8 +95,8 @@ def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(n
 
 
 def test_writes_of_a_base_member_are_not_relayed(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
     peer = join(net, one)
     peer.send(ReplicateData(Operation.SET, 0, "", b"k", b"v"))
@@ -105,8 +106,8 @@ def test_writes_of_a_base_member_are_not_relayed(net: Network) -> None:
 
 
 def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
     peer = connect_raw(net, one)
     peer.send(
@@ -133,7 +134,7 @@ def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: N
 
 
 def test_an_unknown_operation_is_refused_with_the_low_byte_of_malformed(net: Network) -> None:
-    peer = connect_raw(net, net.node(1))
+    peer = connect_raw(net, net.replica(1))
     peer.send(ReplicateData(9, 0, "", b"k", b"v"), ReplicateData(Operation.SET, 0, "", b"k", b"v"))
     net.run(0.1)
     low_byte = ErrorCode.MALFORMED_MESSAGE & 0xFF
@@ -141,7 +142,7 @@ def test_an_unknown_operation_is_refused_with_the_low_byte_of_malformed(net: Net
 
 
 def test_rejoining_base_peer_replaces_its_link_and_gets_a_full_copy(net: Network) -> None:
-    node = net.node(1)
+    node = net.replica(1)
     node.store().put(b"k", b"v")
     first = join(net, node)
     second = join(net, node)
@@ -151,8 +152,8 @@ def test_rejoining_base_peer_replaces_its_link_and_gets_a_full_copy(net: Network
 
 
 def test_base_peer_cannot_take_the_id_of_an_extended_node(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
     peer = join(net, one, node_id=two.identity.node_id)
     assert peer.of(NodeJoinResponse) == [NodeJoinResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED, 0)]
@@ -160,7 +161,7 @@ def test_base_peer_cannot_take_the_id_of_an_extended_node(net: Network) -> None:
 
 
 def test_extended_node_that_skips_hello_gets_retry_later(net: Network) -> None:
-    node = net.node(1)
+    node = net.replica(1)
     peer = connect_raw(net, node)
     peer.send(NodeJoinRequest(BASE_ID, 7379, 1, Capability.STAMPS, "10.9.9.9"))
     net.run(0.1)
@@ -181,7 +182,10 @@ def closes_at_hello(peer: RawPeer, message: Any) -> None:
 
 
 @pytest.mark.parametrize("behaviour", [refuses_hello, closes_at_hello, serve], ids=["error", "close", "silence"])
-def test_a_listener_that_does_not_know_hello_is_linked_as_a_base_peer(net: Network, behaviour: Any) -> None:
+def test_a_listener_that_does_not_know_hello_is_linked_as_a_base_peer(
+    net: Network, behaviour: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("psutil.cpu_percent", lambda _: 12.34)
     base: list[RawPeer] = []
 
     def listen(transport: Any) -> RawPeer:
@@ -189,9 +193,9 @@ def test_a_listener_that_does_not_know_hello_is_linked_as_a_base_peer(net: Netwo
         return base[-1]
 
     net.listeners["10.0.0.66:7379"] = listen
-    first = net.node(1)
+    first = net.replica(1)
     first.kill()
-    node = net.node(1, join=("10.0.0.66:7379",))
+    node = net.replica(1, join=("10.0.0.66:7379",))
     node.store().put(b"k", b"v")
     net.until(node.linked)
     net.run(0.2)
@@ -213,8 +217,8 @@ def test_peer_with_missing_acks_is_disconnected_and_redialled(net: Network) -> N
             refuses_hello(peer, message)
 
     net.listeners["10.0.0.66:7379"] = lambda transport: RawPeer(transport, forgetful)
-    net.node(1).kill()
-    node = net.node(1, join=("10.0.0.66:7379",))
+    net.replica(1).kill()
+    node = net.replica(1, join=("10.0.0.66:7379",))
     net.until(node.linked)
     link = node.membership.links()[0]
     node.store().put(b"k", b"v")

@@ -13,7 +13,8 @@ from hypercache.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def addresses(numbers: Iterable[int]) -> list[str]:
@@ -26,7 +27,7 @@ def publish(net: Network, *numbers: int) -> None:
 
 def start(net: Network, number: int, node_id: int = 0, host: str = "") -> Node:
     overrides = ["cluster.bootstrap_expect=3"]
-    return net.node(number, join=("cache:7379",), with_consensus=True, overrides=overrides, node_id=node_id or number, host=host)
+    return net.node(number, join=("cache:7379",), overrides=overrides, node_id=node_id or number, host=host)
 
 
 def wipe(net: Network, node: Node) -> None:
@@ -140,4 +141,4 @@ def test_inconsistent_dns_answers_never_give_two_clusters(net: Network, seed: in
 
 def test_expecting_nodes_without_addresses_is_refused(net: Network) -> None:
     with pytest.raises(ConfigurationError, match=r"needs cluster\.join"):
-        net.node(1, with_consensus=True, overrides=["cluster.bootstrap_expect=3"])
+        net.node(1, overrides=["cluster.bootstrap_expect=3"])

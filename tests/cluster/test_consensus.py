@@ -17,14 +17,15 @@ from hypercache.wire.messages import HashRingUpdate, NodeJoinRequest, NodeJoinRe
 from tests.cluster.network import connect_raw
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def cluster(net: Network, size: int, **options: Any) -> list[Node]:
     """Start a cluster and wait until it is stable."""
-    first = net.node(1, with_consensus=True, **options)
+    first = net.node(1, **options)
     net.until(lambda: first.leads)
-    nodes = [first, *(net.node(number, with_consensus=True, join=(first,), **options) for number in range(2, size + 1))]
+    nodes = [first, *(net.node(number, join=(first,), **options) for number in range(2, size + 1))]
     settle(net, nodes)
     return nodes
 
@@ -55,7 +56,7 @@ def outcome_of(deferred: Any) -> list[Any]:
 
 
 def test_single_node_founds_a_cluster_and_leads_immediately(net: Network) -> None:
-    node = net.node(1, with_consensus=True)
+    node = net.node(1)
     net.until(lambda: node.cluster_state.members, 0.2)
     assert node.cluster_state.cluster_id == node.identity.cluster_id
     assert node.cluster_state.voters == (node.identity.node_id,)
@@ -63,17 +64,17 @@ def test_single_node_founds_a_cluster_and_leads_immediately(net: Network) -> Non
 
 def test_founder_is_the_first_member(net: Network) -> None:
     net.run(1)
-    nodes = [net.node(1, with_consensus=True)]
-    nodes += [net.node(number, with_consensus=True, join=(nodes[0],)) for number in (2, 3, 4, 5)]
+    nodes = [net.node(1)]
+    nodes += [net.node(number, join=(nodes[0],)) for number in (2, 3, 4, 5)]
     settle(net, nodes)
     members = nodes[0].cluster_state.members
     assert min(members.values(), key=lambda member: member.since_index).node_id == nodes[0].identity.node_id
 
 
 def test_nodes_join_as_learners_and_are_promoted(net: Network) -> None:
-    first = net.node(1, with_consensus=True)
+    first = net.node(1)
     net.until(lambda: first.leads)
-    second = net.node(2, with_consensus=True, join=(first,))
+    second = net.node(2, join=(first,))
     states: list[tuple[tuple[int, ...], tuple[int, ...]]] = []
 
     def seen() -> bool:
@@ -99,7 +100,7 @@ def test_ring_version_is_shared_and_changes_reach_every_member(net: Network) -> 
     version = nodes[0].cluster_state.ring_version
     assert [node.membership.version for node in nodes] == [version] * 3
     assert base.of(HashRingUpdate)[-1].version == version
-    fourth = net.node(4, with_consensus=True, join=(nodes[2],))
+    fourth = net.node(4, join=(nodes[2],))
     net.until(lambda: base.of(HashRingUpdate)[-1].version > version)
     assert fourth.identity.node_id in {node.node_id for node in base.of(HashRingUpdate)[-1].nodes}
     assert 77 not in nodes[0].cluster_state.voters + nodes[0].cluster_state.learners, "a base peer speaks no Raft"
@@ -108,7 +109,7 @@ def test_ring_version_is_shared_and_changes_reach_every_member(net: Network) -> 
 def test_node_can_join_through_a_follower(net: Network) -> None:
     nodes = cluster(net, 3)
     follower = next(node for node in nodes if not node.leads)
-    fourth = net.node(4, with_consensus=True, join=(follower,))
+    fourth = net.node(4, join=(follower,))
     settle(net, [*nodes, fourth])
 
 
@@ -117,38 +118,38 @@ def test_join_is_retried_until_a_majority_is_back(net: Network) -> None:
     for node in nodes[1:]:
         node.kill()
     net.run(3)
-    late = net.node(4, with_consensus=True, join=(nodes[0],))
+    late = net.node(4, join=(nodes[0],))
     net.run(12)
     assert late.identity.cluster_id == 0
     assert late.identity.node_id not in nodes[0].cluster_state.members
-    back = [net.node(number, with_consensus=True, join=(nodes[0],)) for number in (2, 3)]
+    back = [net.node(number, join=(nodes[0],)) for number in (2, 3)]
     settle(net, [nodes[0], *back, late])
 
 
 def test_node_with_join_addresses_never_founds_a_cluster(net: Network) -> None:
-    node = net.node(1, with_consensus=True, join=("10.0.0.9:7379",))
+    node = net.node(1, join=("10.0.0.9:7379",))
     net.run(30)
     assert (node.identity.cluster_id, node.control.consensus) == (0, None)
 
 
 def test_restarted_founder_recovers_its_cluster_from_disk(net: Network) -> None:
-    node = net.node(1, with_consensus=True)
+    node = net.node(1)
     net.until(lambda: node.leads)
     assert node.propose(CreateStore("bank", "raft")).ok
     cluster_id = node.identity.cluster_id
     node.kill()
-    again = net.node(1, with_consensus=True)
+    again = net.node(1)
     net.until(lambda: again.leads and again.cluster_state.stores, 5)
     assert again.identity.cluster_id == again.cluster_state.cluster_id == cluster_id
-    assert "bank" in again.machine.stores.stores
+    assert "bank" in again.control.machine.stores.stores
 
 
 def test_founder_that_crashed_before_writing_its_log_keeps_the_cluster_id(net: Network) -> None:
-    node = net.node(1, with_consensus=True)
+    node = net.node(1)
     cluster_id = node.identity.cluster_id
     node.kill()
     shutil.rmtree(net.directory / "node1" / "raft")
-    again = net.node(1, with_consensus=True)
+    again = net.node(1)
     net.until(lambda: again.leads)
     assert again.cluster_state.cluster_id == cluster_id or again.identity.cluster_id == cluster_id
 
@@ -158,7 +159,7 @@ def test_member_that_lost_its_log_refuses_to_start_without_join(net: Network) ->
     nodes[0].kill()
     shutil.rmtree(net.directory / "node1" / "raft")
     with pytest.raises(ConfigurationError, match="--join"):
-        net.node(1, with_consensus=True)
+        net.node(1)
 
 
 def test_member_that_lost_its_log_leaves_the_group_before_rejoining(net: Network) -> None:
@@ -167,7 +168,7 @@ def test_member_that_lost_its_log_leaves_the_group_before_rejoining(net: Network
     others = [node for node in nodes if node is not lost]
     lost.kill()
     shutil.rmtree(net.directory / f"node{lost.number}" / "raft")
-    back = net.node(lost.number, with_consensus=True, join=(others[0],))
+    back = net.node(lost.number, join=(others[0],))
     voted: list[bool] = []
     lost_id = back.identity.node_id
 
@@ -181,10 +182,10 @@ def test_member_that_lost_its_log_leaves_the_group_before_rejoining(net: Network
 
 
 def test_two_clusters_never_merge(net: Network) -> None:
-    one, other = net.node(1, with_consensus=True), net.node(2, with_consensus=True)
+    one, other = net.node(1), net.node(2)
     net.until(lambda: one.leads and other.leads)
     other.kill()
-    astray = net.node(2, with_consensus=True, join=(one,))
+    astray = net.node(2, join=(one,))
     net.run(5)
     assert astray.identity.cluster_id != one.identity.cluster_id
     assert list(one.cluster_state.members) == [one.identity.node_id]
@@ -196,8 +197,8 @@ def test_cluster_restarts_with_all_addresses_changed(net: Network) -> None:
     ids = {node.identity.node_id for node in nodes}
     for node in nodes:
         node.kill()
-    first = net.node(11, with_consensus=True, directory="node1")
-    others = [net.node(number + 10, with_consensus=True, directory=f"node{number}", join=(first,)) for number in (2, 3)]
+    first = net.node(11, directory="node1")
+    others = [net.node(number + 10, directory=f"node{number}", join=(first,)) for number in (2, 3)]
     again = [first, *others]
     settle(net, again)
     assert {node.identity.node_id for node in again} == ids
@@ -212,7 +213,7 @@ def test_dead_member_is_marked_down_and_up_after_restart(net: Network) -> None:
     dead_id = dead.identity.node_id
     dead.kill()
     net.until(lambda: all(node.cluster_state.members[dead_id].state is MemberState.DOWN for node in others), 15)
-    back = net.node(dead.number, with_consensus=True)
+    back = net.node(dead.number)
     net.until(lambda: all(node.cluster_state.members[dead_id].state is MemberState.UP for node in [*others, back]), 15)
 
 
@@ -266,13 +267,13 @@ def test_removed_dead_member_can_only_rejoin_as_a_new_node(net: Network) -> None
     net.until(lambda: responses, 20)
     assert responses[0].status == Status.SUCCESS
     settle(net, others)
-    zombie = net.node(dead.number, with_consensus=True)
+    zombie = net.node(dead.number)
     net.until(lambda: zombie.left)
     assert dead_id not in others[0].cluster_state.members
     assert not any(dead_id in node.linked() for node in others)
     zombie.kill()
     shutil.rmtree(net.directory / f"node{dead.number}")
-    fresh = net.node(dead.number, with_consensus=True, join=(others[0],), node_id=dead_id)
+    fresh = net.node(dead.number, join=(others[0],), node_id=dead_id)
     settle(net, [*others, fresh])
 
 
@@ -288,7 +289,7 @@ def test_leaving_member_is_removed_and_notified(net: Network) -> None:
 
 
 def test_the_last_member_does_not_leave(net: Network) -> None:
-    node = net.node(1, with_consensus=True)
+    node = net.node(1)
     net.until(lambda: node.cluster_state.members)
     responses = outcome_of(node.control.admission.leave(node.identity.node_id))
     net.until(lambda: responses)
@@ -298,16 +299,16 @@ def test_the_last_member_does_not_leave(net: Network) -> None:
 
 def test_full_cluster_rejects_joins(net: Network) -> None:
     nodes = cluster(net, 2, max_nodes=2)
-    late = net.node(3, with_consensus=True, join=(nodes[0],))
+    late = net.node(3, join=(nodes[0],))
     net.run(5)
     assert late.identity.cluster_id == 0
     assert len(nodes[0].cluster_state.members) == 2
 
 
 def test_voters_are_limited_and_a_learner_replaces_a_dead_voter(net: Network) -> None:
-    first = net.node(1, with_consensus=True, overrides=("raft.voters=3", "raft.out_after=5"))
+    first = net.node(1, overrides=("raft.voters=3", "raft.out_after=5"))
     net.until(lambda: first.leads)
-    options = {"with_consensus": True, "join": (first,), "overrides": ("raft.voters=3", "raft.out_after=5")}
+    options = {"join": (first,), "overrides": ("raft.voters=3", "raft.out_after=5")}
     nodes = [first, *(net.node(number, **options) for number in range(2, 6))]
     net.until(lambda: len(first.cluster_state.voters) == 3 and len(first.cluster_state.learners) == 2, 30)
     net.run(3)
@@ -323,16 +324,16 @@ def test_voters_are_limited_and_a_learner_replaces_a_dead_voter(net: Network) ->
 def test_every_member_has_the_same_raft_stores(net: Network) -> None:
     nodes = cluster(net, 3)
     assert nodes[1].propose(CreateStore("bank", "raft")).ok
-    net.until(lambda: all("bank" in node.machine.stores.stores for node in nodes))
-    late = net.node(4, with_consensus=True, join=(nodes[0],))
+    net.until(lambda: all("bank" in node.control.machine.stores.stores for node in nodes))
+    late = net.node(4, join=(nodes[0],))
     settle(net, [*nodes, late])
-    assert "bank" in late.machine.stores.stores
+    assert "bank" in late.control.machine.stores.stores
     assert not any(node.failures for node in [*nodes, late])
 
 
 def test_election_timeout_too_close_to_the_heartbeat_interval_is_rejected(net: Network) -> None:
     with pytest.raises(ConfigurationError, match=r"raft\.election"):
-        net.node(1, with_consensus=True, overrides=("raft.heartbeat=0.5", "raft.election=1"))
+        net.node(1, overrides=("raft.heartbeat=0.5", "raft.election=1"))
 
 
 @pytest.mark.parametrize("finishes", [True, False])

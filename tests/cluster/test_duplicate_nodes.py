@@ -9,7 +9,8 @@ from hypercache.limits import LINK_SILENCE_SECONDS
 from tests.cluster.test_consensus import cluster
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def copied(net: Network, node: Node, **options: Any) -> Node:
@@ -17,7 +18,7 @@ def copied(net: Network, node: Node, **options: Any) -> Node:
     kept = net.directory / "copy9"
     shutil.copytree(net.directory / f"node{node.number}", kept)
     (kept / "lock").unlink()
-    return net.node(9, directory="copy9", with_consensus=True, **options)
+    return net.node(9, directory="copy9", **options)
 
 
 def test_duplicate_detects_the_original_and_disturbs_no_links(net: Network, log_lines: list[str]) -> None:
@@ -42,11 +43,11 @@ def test_duplicate_in_a_two_node_cluster_does_not_break_the_majority(net: Networ
 
 
 def test_without_other_members_the_later_boot_is_the_duplicate(net: Network) -> None:
-    one = net.node(1, with_consensus=True)
+    one = net.node(1)
     net.until(lambda: one.cluster_state.members)
     one.kill()
     # Each has the other as its join address.
-    one = net.node(1, with_consensus=True, join=("10.0.0.9:7379",))
+    one = net.node(1, join=("10.0.0.9:7379",))
     copy = copied(net, one, join=(one,))
     net.until(lambda: copy.identity.duplicate, 3)
     net.run(3)
@@ -57,7 +58,7 @@ def test_node_restarted_at_another_address_is_not_a_duplicate(net: Network) -> N
     one, two, three = cluster(net, 3)
     two.kill()
     net.run(0.1)
-    moved = net.node(9, directory="node2", join=(one,), with_consensus=True)
+    moved = net.node(9, directory="node2", join=(one,))
     net.until(lambda: len(moved.linked()) == 2, 1)
     net.run(3)
     assert not any(node.identity.duplicate for node in (one, moved, three))

@@ -36,7 +36,8 @@ from tests.resp.exchange import EngineClient
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 NEXT = FEATURE_LEVEL + 1
 SECOND_BITS = int(CAPABILITIES & ~Capability.DRAINING)
@@ -50,7 +51,7 @@ REFUSAL = (
 
 def restarted(net: Network, node: Node, seed: Node, announces: dict[str, int] | None = None, **options: Any) -> Node:
     node.kill()
-    node = net.node(node.number, join=(seed,), announces=announces, **(options or {"with_consensus": True}))
+    node = type(node)(net, node.number, join=(seed,), announces=announces, **options)
     net.run(5)
     return node
 
@@ -133,7 +134,7 @@ def test_a_member_that_is_down_holds_the_level_whatever_it_announced_before(net:
 @pytest.mark.parametrize("kind", [NodeKind.PROXY, NodeKind.STORAGE])
 def test_proxies_and_storage_nodes_count_and_base_peers_do_not(net: Network, kind: int) -> None:
     (node,) = cluster(net, 1, announces=HELD)
-    other = net.node(8, follows=kind, join=(node,), announces=OLD)
+    other = net.replica(8, follows=kind, join=(node,), announces=OLD)
     base = connect_raw(net, node)
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
     net.until(lambda: len(node.cluster_state.members) == 3 and other.cluster_state.version)
@@ -167,7 +168,7 @@ def test_a_hold_at_level_2_keeps_the_features_with_bits_disabled(net: Network) -
     one, two = cluster(net, 2, announces={**OLD, "capabilities": SECOND_BITS})
     one = restarted(net, one, two, {"max_feature_level": 2})
     two = restarted(net, two, one, {"max_feature_level": 2})
-    assert [each.capabilities for each in one.cluster_state.members.values()] == [SECOND_BITS] * 2
+    assert [each.capabilities for each in one.cluster_state.members.values()] == [SECOND_BITS | Capability.CUCKOO_FILTERS] * 2
     alone = replace(one.cluster_state, members={1: Member(1, "", capabilities=SECOND_BITS)})
     refused = unsupported_features(alone, 1, hold=2)
     assert set(refused) == {name for name, each in FEATURES.items() if each.level > 2}
@@ -186,8 +187,8 @@ def test_a_hold_does_not_take_away_features_that_the_cluster_has(net: Network) -
 @pytest.mark.parametrize("kind", [NodeKind.CACHE, NodeKind.PROXY, NodeKind.STORAGE])
 def test_an_older_node_is_refused_and_both_sides_log_both_versions(net: Network, log_lines: list[str], kind: int) -> None:
     (node,) = cluster(net, 1)
-    role: dict[str, Any] = {"with_consensus": True} if kind == NodeKind.CACHE else {"follows": kind}
-    old = net.node(2, join=(node,), announces=OLD, **role)
+    role: dict[str, Any] = {} if kind == NodeKind.CACHE else {"follows": kind}
+    old = (net.replica if role else net.node)(2, join=(node,), announces=OLD, **role)
     net.run(10)
     assert (len(node.cluster_state.members), old.identity.cluster_id) == (1, 0)
     own, theirs = (line for line in log_lines if REFUSAL in line and not line.startswith("closing the link"))
@@ -197,7 +198,7 @@ def test_an_older_node_is_refused_and_both_sides_log_both_versions(net: Network,
 
 def test_a_downgraded_member_gets_no_link_and_is_not_told_that_it_was_removed(net: Network, log_lines: list[str]) -> None:
     (node,) = cluster(net, 1)
-    proxy = net.node(8, follows=NodeKind.PROXY, join=(node,))
+    proxy = net.replica(8, follows=NodeKind.PROXY, join=(node,))
     net.until(lambda: proxy.cluster_state.version)
     proxy = restarted(net, proxy, node, OLD, follows=NodeKind.PROXY)
     assert (node.linked(), proxy.linked(), proxy.left) == (set(), set(), False)
@@ -206,7 +207,7 @@ def test_a_downgraded_member_gets_no_link_and_is_not_told_that_it_was_removed(ne
 
 def test_a_link_to_an_older_node_is_closed_when_the_level_rises(net: Network) -> None:
     (node,) = cluster(net, 1, announces=HELD)
-    proxy = net.node(8, follows=NodeKind.PROXY, join=(node,), announces=OLD)
+    proxy = net.replica(8, follows=NodeKind.PROXY, join=(node,), announces=OLD)
     net.until(lambda: proxy.cluster_state.version)
     members = tuple((each.node_id, each.boot, each.capabilities) for each in node.cluster_state.members.values())
     assert node.propose(RaiseFeatureLevel(FEATURE_LEVEL, members)).ok
@@ -220,7 +221,7 @@ def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(net: N
         older_leader.setattr(
             "hypercache.cluster.nodes.admission.recorded_capabilities", lambda announced, _: announced.capabilities
         )
-        proxy = net.node(8, follows=NodeKind.PROXY, join=(node,), announces={"max_feature_level": 2})
+        proxy = net.replica(8, follows=NodeKind.PROXY, join=(node,), announces={"max_feature_level": 2})
         net.until(lambda: proxy.cluster_state.version)
         proxy = restarted(net, proxy, node, {"max_feature_level": 2}, follows=NodeKind.PROXY)
     assert node.cluster_state.members[proxy.identity.node_id].capabilities == CAPABILITIES
@@ -232,9 +233,7 @@ def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(net: N
 
 def test_a_client_that_only_sends_hello_keeps_its_link(net: Network) -> None:
     (node,) = cluster(net, 1)
-    client = net.node(
-        9, announces={**OLD, "capabilities": int(Capability.MULTIPLEXING)}, with_consensus=True, join=("10.0.0.99:1",)
-    )
+    client = net.node(9, announces={**OLD, "capabilities": int(Capability.MULTIPLEXING)}, join=("10.0.0.99:1",))
     opening = ensureDeferred(client.dialer.open(node.address, 0, base_peer=False))
     links: list[Any] = []
     opening.addBoth(links.append)
@@ -244,7 +243,7 @@ def test_a_client_that_only_sends_hello_keeps_its_link(net: Network) -> None:
 
 def test_this_release_is_refused_by_a_later_cluster(net: Network, log_lines: list[str]) -> None:
     (later,) = cluster(net, 1, announces={"feature_level": NEXT})
-    net.node(2, with_consensus=True, join=(later,))
+    net.node(2, join=(later,))
     net.run(5)
     expected = f"requires {describe_level(NEXT)}, but the node has {describe_level(FEATURE_LEVEL)}; upgrade the node"
     assert any(line.startswith("cannot connect") and expected in line for line in log_lines)
@@ -273,7 +272,7 @@ def test_the_level_survives_a_restart_before_the_log_is_replayed(net: Network) -
     one, two = cluster(net, 2)
     one.kill()
     two.kill()
-    assert net.node(2, with_consensus=True).control.admission.feature_level == FEATURE_LEVEL
+    assert net.node(2).control.admission.feature_level == FEATURE_LEVEL
 
 
 def test_a_raise_is_refused_after_a_join_or_restart_and_never_lowers_the_level() -> None:

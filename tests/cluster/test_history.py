@@ -14,11 +14,12 @@ from hypercache.wire.messages import NONCE_BYTES
 from tests.cluster.test_consensus import leader_of, settle
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def start(net: Network, number: int, *join: Node, **options: Any) -> Node:
-    return net.node(number, with_consensus=True, node_id=number, cluster_id=77, join=join, **options)
+    return net.node(number, node_id=number, cluster_id=77, join=join, **options)
 
 
 def founded(net: Network, first: int, *others: int, **options: Any) -> list[Node]:

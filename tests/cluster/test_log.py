@@ -9,7 +9,8 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def linked(*nodes: Node) -> bool:
@@ -20,9 +21,9 @@ def linked(*nodes: Node) -> bool:
 def test_concurrent_joins_log_no_errors_and_show_names_with_ids(net: Network, count: int) -> None:
     addresses = [f"10.0.0.{number}:7379" for number in range(1, count + 1)]
     with capturedLogs() as events:
-        one = net.node(1, with_consensus=True)
+        one = net.node(1)
         # Each join list includes the node's own address, because a deployment shares one list.
-        nodes = [one, *(net.node(number, with_consensus=True, join=tuple(addresses[:number])) for number in range(2, count + 1))]
+        nodes = [one, *(net.node(number, join=tuple(addresses[:number])) for number in range(2, count + 1))]
         net.until(lambda: linked(*nodes) and len(one.cluster_state.members) == count)
         net.run(10)
     logged = [(event["log_level"], formatEvent(event)) for event in events]
@@ -33,8 +34,8 @@ def test_concurrent_joins_log_no_errors_and_show_names_with_ids(net: Network, co
 
 
 def test_dead_member_does_not_cause_repeated_log_lines(net: Network) -> None:
-    one = net.node(1, with_consensus=True)
-    two = net.node(2, with_consensus=True, join=(one,))
+    one = net.node(1)
+    two = net.node(2, join=(one,))
     net.until(lambda: linked(one, two))
     two.kill()
     net.run(10)
@@ -46,11 +47,11 @@ def test_dead_member_does_not_cause_repeated_log_lines(net: Network) -> None:
 
 def test_unreachable_join_address_is_logged(net: Network) -> None:
     with capturedLogs() as events:
-        net.node(1, with_consensus=True, join=("10.0.0.9:7379",))
+        net.node(1, join=("10.0.0.9:7379",))
         net.run(1)
         first = [formatEvent(event) for event in events if event["log_level"] >= LogLevel.error]
         # The join target starts, but has no cluster itself.
-        net.node(9, with_consensus=True, join=("10.0.0.1:7379",))
+        net.node(9, join=("10.0.0.1:7379",))
         net.run(60)
     assert len(first) == 1
     assert first[0].startswith("cannot connect to 10.0.0.9:7379: ")
@@ -59,8 +60,8 @@ def test_unreachable_join_address_is_logged(net: Network) -> None:
 
 @pytest.mark.parametrize("survivor", [0, 1], ids=["leader", "follower"])
 def test_leader_changes_and_a_lost_majority_are_logged_once_and_shown(net: Network, log_lines: list[str], survivor: int) -> None:
-    one = net.node(1, with_consensus=True)
-    nodes = [one, *(net.node(number, with_consensus=True, join=(one,)) for number in (2, 3))]
+    one = net.node(1)
+    nodes = [one, *(net.node(number, join=(one,)) for number in (2, 3))]
     net.until(lambda: all(len(node.cluster_state.voters) == 3 for node in nodes))
     assert [line.split(" (")[0] for line in log_lines if line.startswith("leader ")] == ["leader changed: n1"] * 3
     alone = nodes[survivor]

@@ -15,7 +15,8 @@ from tests.cluster.test_consensus import cluster, leader_of, settle
 from tests.resp.exchange import EngineClient
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 
 def members_of(node: Node) -> MemberCommands:

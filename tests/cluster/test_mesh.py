@@ -15,10 +15,10 @@ from hypercache.wire.messages import HashRingUpdate, Heartbeat, Hello, NodeJoinR
 from tests.cluster.network import Network, RawPeer, connect_raw
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Node
+    from tests.cluster.nodes import Replica
 
 
-def is_mesh(*nodes: Node) -> bool:
+def is_mesh(*nodes: Replica) -> bool:
     ids = {node.identity.node_id for node in nodes}
     return all(node.linked() == ids - {node.identity.node_id} for node in nodes)
 
@@ -28,9 +28,9 @@ def links_open(net: Network) -> int:
 
 
 def test_three_nodes_become_a_full_mesh_by_connector_one_of_them(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
-    three = net.node(3, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
+    three = net.replica(3, join=(one,))
     net.until(lambda: is_mesh(one, two, three))
     net.run(1)
     assert links_open(net) == 3
@@ -46,8 +46,8 @@ def test_three_nodes_become_a_full_mesh_by_connector_one_of_them(net: Network) -
 
 
 def test_seven_concurrent_joins_give_a_full_mesh_with_one_link_per_pair(net: Network) -> None:
-    first = net.node(1)
-    nodes = [first, *(net.node(number, join=(first,)) for number in range(2, 8))]
+    first = net.replica(1)
+    nodes = [first, *(net.replica(number, join=(first,)) for number in range(2, 8))]
     net.until(lambda: is_mesh(*nodes), 20)
     net.run(2)
     assert is_mesh(*nodes)
@@ -55,8 +55,8 @@ def test_seven_concurrent_joins_give_a_full_mesh_with_one_link_per_pair(net: Net
 
 
 def test_simultaneous_dials_leave_one_link(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     for _ in range(10):
         net.reset(one, two)
@@ -71,8 +71,8 @@ def test_simultaneous_dials_leave_one_link(net: Network) -> None:
 
 @pytest.mark.parametrize("first", [0, 1])
 def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: int) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     nodes = (one, two) if first else (two, one)
     for node, other in (nodes, nodes[::-1]):
@@ -86,8 +86,8 @@ def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: 
 
 
 def test_own_address_and_aliases_of_linked_nodes_are_not_redialled(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one, "10.0.0.2:7379", "10.0.5.5:7379"))
+    one = net.replica(1)
+    two = net.replica(2, join=(one, "10.0.0.2:7379", "10.0.5.5:7379"))
     net.listeners["10.0.5.5:7379"] = net.listeners[one.address]
     net.until(lambda: is_mesh(one, two))
     net.run(3)
@@ -98,11 +98,11 @@ def test_own_address_and_aliases_of_linked_nodes_are_not_redialled(net: Network)
 
 
 def test_only_one_alias_of_a_node_is_dialled_at_a_time(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     aliases = [f"10.0.5.{number}:7379" for number in range(5)]
     for alias in aliases:
         net.listeners[alias] = net.listeners[one.address]
-    two = net.node(2, join=(one, *aliases))
+    two = net.replica(2, join=(one, *aliases))
     net.until(lambda: is_mesh(one, two))
     net.run(3)
     dials = len(net.dials)
@@ -114,7 +114,7 @@ def test_only_one_alias_of_a_node_is_dialled_at_a_time(net: Network) -> None:
 
 
 def test_join_address_is_retried_forever_with_jittered_backoff(net: Network) -> None:
-    net.node(1, join=("10.0.8.8:7379",))
+    net.replica(1, join=("10.0.8.8:7379",))
     net.run(60)
     dials = len(net.dials)
     assert 10 < dials < 40
@@ -123,20 +123,20 @@ def test_join_address_is_retried_forever_with_jittered_backoff(net: Network) -> 
 
 
 def test_only_a_node_without_join_addresses_founds_a_cluster(net: Network) -> None:
-    one = net.node(1, join=("10.0.0.2:7379",))
-    two = net.node(2, join=("10.0.0.1:7379",))
+    one = net.replica(1, join=("10.0.0.2:7379",))
+    two = net.replica(2, join=("10.0.0.1:7379",))
     net.run(10)
     assert one.identity.cluster_id == two.identity.cluster_id == 0
     assert not one.linked()
-    founder = net.node(3)
-    late = net.node(4, join=(founder,))
+    founder = net.replica(3)
+    late = net.replica(4, join=(founder,))
     net.until(lambda: late.identity.cluster_id == founder.identity.cluster_id != 0)
 
 
 def test_cluster_member_does_not_join_another_cluster(net: Network) -> None:
-    one, other = net.node(1), net.node(2)
+    one, other = net.replica(1), net.replica(2)
     other.kill()
-    two = net.node(2, join=(one,))
+    two = net.replica(2, join=(one,))
     net.run(10)
     assert not one.linked()
     assert not two.linked()
@@ -145,10 +145,10 @@ def test_cluster_member_does_not_join_another_cluster(net: Network) -> None:
 
 
 def test_a_full_cluster_refuses_with_its_code(net: Network) -> None:
-    one = net.node(1, max_nodes=2)
-    two = net.node(2, join=(one,))
+    one = net.replica(1, max_nodes=2)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
-    three = net.node(3, join=(one,))
+    three = net.replica(3, join=(one,))
     net.run(3)
     assert not three.linked()
     raw = connect_raw(net, one)
@@ -157,24 +157,24 @@ def test_a_full_cluster_refuses_with_its_code(net: Network) -> None:
     assert raw.of(NodeJoinResponse) == [NodeJoinResponse(Status.ERROR, ErrorCode.CLUSTER_FULL, 0)]
     # A returning member does not count as a new one.
     two.kill()
-    again = net.node(2, join=(one,))
+    again = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, again))
 
 
 def test_dead_member_is_kept_and_relinked_even_without_join_addresses(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     two.kill()
     net.run(60)
     assert [member.node_id for member in one.membership.members] == [two.identity.node_id]
-    back = net.node(2)
+    back = net.replica(2)
     net.until(lambda: is_mesh(one, back))
 
 
 def test_the_ring_has_every_member_with_its_hash_and_address(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     nodes = {node.identity.node_id: node.address for node in (one, two)}
     expected = tuple(
@@ -185,7 +185,7 @@ def test_the_ring_has_every_member_with_its_hash_and_address(net: Network) -> No
 
 
 def test_ring_update_from_a_non_member_is_ignored(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     raw = connect_raw(net, one)
     raw.send(HashRingUpdate(9, (RingNode(77, 1, 128, "10.0.0.77:7379"),)))
     net.run(0.5)
@@ -193,8 +193,8 @@ def test_ring_update_from_a_non_member_is_ignored(net: Network) -> None:
 
 
 def test_heartbeats_carry_the_load_every_half_second_and_are_answered(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     sent, answered = one.metrics.meter(0x32).sent, one.metrics.meter(0x33).received
     net.run(10)
@@ -203,8 +203,8 @@ def test_heartbeats_carry_the_load_every_half_second_and_are_answered(net: Netwo
 
 
 def test_new_link_replaces_a_silent_one(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     smaller, larger = sorted((one, two), key=lambda node: node.identity.node_id)
     # The larger id lost the link and the smaller has not noticed. The tie-break alone would reject the new link.
@@ -220,8 +220,8 @@ def test_new_link_replaces_a_silent_one(net: Network) -> None:
 
 
 def test_message_with_another_node_id_is_refused_and_closes_the_link(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     link = two.membership.links()[0]
     errors: list[Any] = []
@@ -234,9 +234,9 @@ def test_message_with_another_node_id_is_refused_and_closes_the_link(net: Networ
 
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))))
 def test_three_nodes_relink_and_sync_in_any_restart_order(net: Network, order: tuple[int, ...]) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
-    three = net.node(3, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
+    three = net.replica(3, join=(one,))
     nodes = {1: one, 2: two, 3: three}
     net.until(lambda: is_mesh(*nodes.values()))
     one.store().put(b"k", b"v")
@@ -244,7 +244,7 @@ def test_three_nodes_relink_and_sync_in_any_restart_order(net: Network, order: t
     for number in order:
         nodes[number].kill()
         net.run(0.3)
-        nodes[number] = net.node(number, join=() if number == 1 else (one,))
+        nodes[number] = net.replica(number, join=() if number == 1 else (one,))
         net.until(lambda: is_mesh(*nodes.values()), 20)
         net.run(0.1)
     for node in nodes.values():
@@ -256,10 +256,10 @@ def silent(peer: RawPeer, message: Any) -> None:
 
 
 def test_late_hello_response_does_not_downgrade_to_a_base_peer(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     genuine = net.listeners[one.address]
     net.listeners[one.address] = lambda transport: RawPeer(transport, silent)
-    two = net.node(2, join=(one,))
+    two = net.replica(2, join=(one,))
     net.run(3.5)
     net.listeners[one.address] = genuine
     net.until(lambda: is_mesh(one, two), 20)
@@ -267,8 +267,8 @@ def test_late_hello_response_does_not_downgrade_to_a_base_peer(net: Network) -> 
 
 
 def test_a_second_hello_on_a_link_closes_it(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     dialler = one if one.membership.links()[0].dialled else two
     link = dialler.membership.links()[0]
@@ -279,8 +279,8 @@ def test_a_second_hello_on_a_link_closes_it(net: Network) -> None:
 
 
 def test_local_pause_does_not_time_out_links(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     link = one.membership.link_to(two.identity.node_id)
     # As after a long GC pause: the clock has advanced, and the received data has not been read yet.

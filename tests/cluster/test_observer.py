@@ -25,7 +25,8 @@ from tests.cluster.network import connect_raw
 from tests.cluster.test_consensus import cluster, leader_of, outcome_of
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
 
 CLUSTER = 77
 KINDS = [NodeKind.PROXY, NodeKind.STORAGE]
@@ -33,7 +34,7 @@ KINDS = [NodeKind.PROXY, NodeKind.STORAGE]
 
 def observer(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeKind.PROXY) -> Node:
     """Return an observer that is linked to all nodes and has their cluster state."""
-    node = net.node(number, follows=kind, join=(nodes[0],))
+    node = net.replica(number, follows=kind, join=(nodes[0],))
     net.until(lambda: node.linked() == {each.identity.node_id for each in nodes}, 20)
     net.until(lambda: node.cluster_state == nodes[0].cluster_state, 20)
     return node
@@ -121,7 +122,7 @@ def test_observer_admits_no_nodes_but_links_to_members(net: Network) -> None:
     assert base.of(NodeJoinResponse)[0].status == Status.RETRY_LATER
     assert 77 not in node.cluster_state.members
     # Another proxy that dials it is admitted by a cache node.
-    other = net.node(9, follows=NodeKind.PROXY, join=(nodes[0], node))
+    other = net.replica(9, follows=NodeKind.PROXY, join=(nodes[0], node))
     net.until(lambda: other.linked() == {nodes[0].identity.node_id, node.identity.node_id}, 20)
 
 
@@ -132,7 +133,7 @@ def test_members_redial_a_restarted_observer_whose_seeds_are_gone(net: Network) 
     for each in (node, nodes[0]):
         each.kill()
     left = nodes[1:]
-    again = net.node(8, follows=NodeKind.PROXY, join=(nodes[0],))
+    again = net.replica(8, follows=NodeKind.PROXY, join=(nodes[0],))
     net.until(lambda: again.linked() == {each.identity.node_id for each in left}, 20)
     net.until(lambda: again.cluster_state == left[0].cluster_state, 20)
 
@@ -163,11 +164,11 @@ def test_ring_updates_carry_the_active_weights(net: Network) -> None:
 
 
 def test_joining_node_has_no_slots_until_it_announces_its_weight(net: Network) -> None:
-    first = net.node(1, with_consensus=True, overrides=("cluster.vnodes=256", "replication.replicas=2"))
+    first = net.node(1, overrides=("cluster.vnodes=256", "replication.replicas=2"))
     net.until(lambda: first.cluster_state.ring)
     rings: list[tuple[int, ...]] = []
     weights: list[int] = []
-    second = net.node(2, with_consensus=True, join=(first,), overrides=("cluster.vnodes=32",))
+    second = net.node(2, join=(first,), overrides=("cluster.vnodes=32",))
 
     def settled() -> bool:
         rings.append(tuple(each.vnodes for each in sorted(first.cluster_state.ring, key=lambda each: -each.vnodes)))

@@ -11,7 +11,8 @@ from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES
 from hypercache.wire.messages import StreamReset
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 
 LONG = b"v" * ANTI_ENTROPY_MESSAGE_BYTES
@@ -19,15 +20,15 @@ LONG = b"v" * ANTI_ENTROPY_MESSAGE_BYTES
 
 
 @pytest.fixture
-def pair(net: Network) -> tuple[Node, Node]:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+def pair(net: Network) -> tuple[Replica, Replica]:
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
     net.run(0.2)
     return one, two
 
 
-def wait_in_sync(net: Network, *nodes: Node, seconds: float = 10.0) -> None:
+def wait_in_sync(net: Network, *nodes: Replica, seconds: float = 10.0) -> None:
     def same() -> bool:
         return all(node.is_in_sync() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
 
@@ -35,7 +36,7 @@ def wait_in_sync(net: Network, *nodes: Node, seconds: float = 10.0) -> None:
 
 
 @pytest.mark.parametrize("writer", [0, 1])
-def test_a_key_set_on_either_node_is_on_the_other(net: Network, pair: tuple[Node, Node], writer: int) -> None:
+def test_a_key_set_on_either_node_is_on_the_other(net: Network, pair: tuple[Replica, Replica], writer: int) -> None:
     source, target = pair[writer], pair[1 - writer]
     source.store().put(b"k", b"v")
     net.run(0.05)
@@ -44,7 +45,7 @@ def test_a_key_set_on_either_node_is_on_the_other(net: Network, pair: tuple[Node
 
 
 @pytest.mark.parametrize("writer", [0, 1])
-def test_expire_persist_delete_and_flush_replicate_both_ways(net: Network, pair: tuple[Node, Node], writer: int) -> None:
+def test_expire_persist_delete_and_flush_replicate_both_ways(net: Network, pair: tuple[Replica, Replica], writer: int) -> None:
     source, target = pair[writer], pair[1 - writer]
     store = source.store()
     deadline = store.now_ms + 60_000
@@ -64,14 +65,14 @@ def test_expire_persist_delete_and_flush_replicate_both_ways(net: Network, pair:
     assert target.contents() == {b"after": (b"v", 0)} == source.contents()
 
 
-def test_named_store_is_created_at_the_peer(net: Network, pair: tuple[Node, Node]) -> None:
+def test_named_store_is_created_at_the_peer(net: Network, pair: tuple[Replica, Replica]) -> None:
     pair[0].store("db3").put(b"k", b"v")
     net.run(0.05)
     assert pair[1].contents("db3") == {b"k": (b"v", 0)}
     assert pair[1].contents() == {}
 
 
-def test_replicated_writes_are_not_echoed(net: Network, pair: tuple[Node, Node]) -> None:
+def test_replicated_writes_are_not_echoed(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     sent = two.metrics.meter(0x20).sent
     for number in range(100):
@@ -80,7 +81,7 @@ def test_replicated_writes_are_not_echoed(net: Network, pair: tuple[Node, Node])
     assert two.metrics.meter(0x20).sent == sent
 
 
-def test_deadline_change_is_sent_without_the_value(net: Network, pair: tuple[Node, Node]) -> None:
+def test_deadline_change_is_sent_without_the_value(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     one.store().put(b"k", b"x" * 100_000)
     net.run(0.1)
@@ -93,20 +94,20 @@ def test_deadline_change_is_sent_without_the_value(net: Network, pair: tuple[Nod
 
 
 def test_joining_node_gets_existing_data(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     for number in range(3000):
         one.store().put(b"key%d" % number, b"v%d" % number, one.now_ms() + 100_000 if number % 2 else 0)
-    two = net.node(2, join=(one,))
+    two = net.replica(2, join=(one,))
     wait_in_sync(net, one, two)
     assert len(two.contents()) == 3000
 
 
 @pytest.mark.parametrize(("value", "count", "streams"), [(b"v", 3000, 0), (LONG, 300, 1)])
 def test_new_writes_overtake_backfill_and_large_values_use_a_stream(net: Network, value: bytes, count: int, streams: int) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     for number in range(count):
         one.store().put(b"%d" % number, value)
-    two = net.node(2, join=(one,))
+    two = net.replica(2, join=(one,))
     net.until(lambda: len(two.store()) > count // 30)
     (link,) = one.membership.links()
     assert len(link.streams) == streams
@@ -119,19 +120,19 @@ def test_new_writes_overtake_backfill_and_large_values_use_a_stream(net: Network
 
 
 def test_backfill_is_sent_inline_if_the_peer_refuses_streams(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     one.store().put(b"k", LONG)
-    two = net.node(2, join=(one,))
+    two = net.replica(2, join=(one,))
     two.peers.settings = msgspec.structs.replace(two.peers.settings, streams_max=0)
     net.until(lambda: two.store().get(b"k") == LONG, 60)
     wait_in_sync(net, one, two)
 
 
 def test_backfill_continues_inline_if_the_peer_resets_its_stream(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     for number in range(100):
         one.store().put(b"%d" % number, LONG)
-    two = net.node(2, join=(one,))
+    two = net.replica(2, join=(one,))
     net.until(lambda: len(two.store()) > 10)
     assert [len(link.streams) for link in one.membership.links()] == [1]
     (link,) = two.membership.links()
@@ -141,7 +142,7 @@ def test_backfill_continues_inline_if_the_peer_resets_its_stream(net: Network) -
     wait_in_sync(net, one, two)
 
 
-def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tuple[Node, Node]) -> None:
+def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     for key in (b"a", b"b", b"c"):
         one.store().put(key, b"old")
@@ -161,7 +162,7 @@ def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tupl
     assert one.store().deadline(b"c") is not None
 
 
-def test_a_flush_that_a_peer_missed_empties_it_when_it_is_back(net: Network, pair: tuple[Node, Node]) -> None:
+def test_a_flush_that_a_peer_missed_empties_it_when_it_is_back(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     one.store().put(b"old", b"v")
     wait_in_sync(net, one, two)
@@ -177,7 +178,7 @@ def test_a_flush_that_a_peer_missed_empties_it_when_it_is_back(net: Network, pai
     assert one.contents().keys() == {b"new", b"theirs"}
 
 
-def test_a_half_open_connection_is_cut_and_replaced(net: Network, pair: tuple[Node, Node]) -> None:
+def test_a_half_open_connection_is_cut_and_replaced(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     net.cut(one, two)
     one.store().put(b"k", b"v")
@@ -189,7 +190,7 @@ def test_a_half_open_connection_is_cut_and_replaced(net: Network, pair: tuple[No
     assert two.store().get(b"k") == b"v"
 
 
-def test_restarted_node_resyncs(net: Network, pair: tuple[Node, Node]) -> None:
+def test_restarted_node_resyncs(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     for number in range(500):
         one.store().put(b"%d" % number, b"v")
@@ -198,29 +199,29 @@ def test_restarted_node_resyncs(net: Network, pair: tuple[Node, Node]) -> None:
     one.kill()
     two.store().put(b"while away", b"v")
     net.run(1)
-    again = net.node(1)
+    again = net.replica(1)
     assert again.identity.node_id == one.identity.node_id
     assert again.identity.boot == one.identity.boot + 1
     wait_in_sync(net, again, two)
     assert len(again.contents()) == 500
 
 
-def test_delete_on_a_restarted_node_before_it_links_is_kept(net: Network, pair: tuple[Node, Node]) -> None:
+def test_delete_on_a_restarted_node_before_it_links_is_kept(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     one.store().put(b"k", b"v")
     wait_in_sync(net, one, two)
     one.kill()
-    again = net.node(1)
+    again = net.replica(1)
     again.store().put(b"k", b"newer")
     again.store().delete(b"k")
     wait_in_sync(net, again, two)
     assert again.contents() == {}
 
 
-def test_node_restarted_at_another_address_is_relinked(net: Network, pair: tuple[Node, Node]) -> None:
+def test_node_restarted_at_another_address_is_relinked(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     two.kill()
-    moved = net.node(2, join=(one,), host="10.0.7.7")
+    moved = net.replica(2, join=(one,), host="10.0.7.7")
     net.until(lambda: moved.linked() and one.linked())
     assert [member.address for member in one.membership.members] == [moved.address]
     net.reset(one, moved)
@@ -229,14 +230,14 @@ def test_node_restarted_at_another_address_is_relinked(net: Network, pair: tuple
 
 
 def test_single_node_tracks_no_changes(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     one.store().put(b"k", b"v")
     one.store().delete(b"k")
     assert one.store().dirty is None
     assert not one.store().tombstone(b"k")
 
 
-def test_stalled_peer_has_a_limited_outbox_and_is_resynced(net: Network, pair: tuple[Node, Node]) -> None:
+def test_stalled_peer_has_a_limited_outbox_and_is_resynced(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     link = one.membership.links()[0]
     feed = one.replicator.feeds[two.identity.node_id]
@@ -252,7 +253,7 @@ def test_stalled_peer_has_a_limited_outbox_and_is_resynced(net: Network, pair: t
     assert one.replication.anti_entropy.records > 1000
 
 
-def test_flush_waits_for_recent_writes(net: Network, pair: tuple[Node, Node]) -> None:
+def test_flush_waits_for_recent_writes(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     one.store().put(b"k", b"v")
     fired: list[bool] = []
@@ -264,25 +265,25 @@ def test_flush_waits_for_recent_writes(net: Network, pair: tuple[Node, Node]) ->
 
 def test_flush_of_a_lone_node_fires_at_once(net: Network) -> None:
     fired: list[object] = []
-    net.node(1).replicator.flush().addCallback(fired.append)
+    net.replica(1).replicator.flush().addCallback(fired.append)
     assert fired
 
 
-def test_a_node_that_stops_says_goodbye_and_is_dialled_when_it_is_back(net: Network, pair: tuple[Node, Node]) -> None:
+def test_a_node_that_stops_says_goodbye_and_is_dialled_when_it_is_back(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     one.membership.stop()
-    one.heartbeats.stop()
+    one.port._heartbeats.stop()
     net.run(0.1)
     assert not two.linked()
     assert two.metrics.meter(0x05).received == 1
     one.kill()
-    again = net.node(1)
+    again = net.replica(1)
     net.until(lambda: two.linked() and again.linked())
 
 
 def test_replication_to_a_full_peer_backs_off_until_memory_is_free(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
     # A store allocates its fixed overhead with its first key.
     one.store().put(b"0", b"v")
@@ -304,8 +305,8 @@ def test_replication_to_a_full_peer_backs_off_until_memory_is_free(net: Network)
 
 
 def test_stamps_too_far_ahead_are_deferred_and_never_move_the_clock(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,), ahead=90.0)
+    one = net.replica(1)
+    two = net.replica(2, join=(one,), ahead=90.0)
     net.until(lambda: one.linked() and two.linked())
     two.store().put(b"k", b"v")
     net.run(5)
@@ -320,26 +321,26 @@ def test_stamps_too_far_ahead_are_deferred_and_never_move_the_clock(net: Network
 
 
 def test_later_stamps_exceed_the_clock_in_hello(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,), ahead=30.0)
+    one = net.replica(1)
+    two = net.replica(2, join=(one,), ahead=30.0)
     net.until(lambda: one.linked() and two.linked())
     assert one.store().next_stamp() >> 80 >= two.now_ms() - 1000
 
 
 def test_stamps_of_a_store_defined_after_linking_exceed_the_clock_in_hello(net: Network) -> None:
-    one = net.node(1)
+    one = net.replica(1)
     one.keyspace.begin_loading(None)
     undefined = one.keyspace.fill("books")
     one.keyspace.end_loading()
-    two = net.node(2, join=(one,), ahead=30.0)
+    two = net.replica(2, join=(one,), ahead=30.0)
     net.until(lambda: one.linked() and two.linked())
     assert undefined is not None
     assert undefined.next_stamp() >> 80 >= two.now_ms() - 1000
 
 
 def test_value_above_the_peer_frame_limit_is_fragmented(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,), max_frame=10_000)
+    one = net.replica(1)
+    two = net.replica(2, join=(one,), max_frame=10_000)
     net.until(lambda: one.linked() and two.linked())
     one.store().put(b"k", b"small")
     net.run(0.1)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import CommandError
+from hypercache.plugin_loader import Plugins
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.plugin_loader.stores import RestrictedKeyspace
 from hypercache.resp import built_in_commands
@@ -43,16 +44,17 @@ def _write(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-TABLE = built_in_commands().extended(
+COMMANDS = tuple(
     checked_command(command(f"plug.{flags or 'unflagged'}", 4, flags, keys=(1, 1, 1), group="plug")(_write))
     for flags in ("write", "readonly", "")
 )
+TABLE = built_in_commands().extended(COMMANDS)
 ACTIONS = ("put", "expire", "flush", "modify")
 
 
-def test_quorum_store_accepts_only_the_declared_keys_of_write_commands(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quorums, "built_in_commands", lambda: TABLE)
-    cluster = quorums.Cluster(net)
+def test_quorum_store_accepts_only_the_declared_keys_of_write_commands(net: Network) -> None:
+    net.plugins = Plugins(commands=COMMANDS)
+    cluster = quorums.QuorumGroup(net)
     cluster.make()
     client = cluster.nodes[0].client()
     client.run("HSET", "{a}h", "f", "v")

@@ -11,12 +11,13 @@ from hypercache.changes.version_vectors import Version
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.slots import slot_of
 from hypercache.store.eviction import NO_EVICTION
-from tests.cluster.network import GivenRing
+from tests.cluster.nodes import GivenRing
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 KEYS = [b"key:%d" % number for number in range(50)]
 
@@ -37,8 +38,8 @@ class ConflictingReplicas:
     def __init__(self, net: Network, lacking: Collection[int] = (), **options: int) -> None:
         self.net = net
         self.ring = GivenRing(3)
-        first = net.node(1, ring=self.ring, **options)
-        self.nodes = [first, *(net.node(number, join=(first,), ring=self.ring, **options) for number in (2, 3))]
+        first = net.replica(1, ring=self.ring, **options)
+        self.nodes = [first, *(net.replica(number, join=(first,), ring=self.ring, **options) for number in (2, 3))]
         net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
         self.ring.become(self.nodes)
         for node in self.nodes:
@@ -48,7 +49,7 @@ class ConflictingReplicas:
             )
         net.run(0.3)
 
-    def add(self, nodes: list[Node], word: bytes, keys: Collection[bytes] = tuple(KEYS)) -> None:
+    def add(self, nodes: list[Replica], word: bytes, keys: Collection[bytes] = tuple(KEYS)) -> None:
         """Do a read-modify-write of each key on its primary among ``nodes``."""
         for key in keys:
             primary = nodes[0].replicator.ring.view.primary(slot_of(key))
@@ -57,7 +58,7 @@ class ConflictingReplicas:
             held = store.get(key)
             store.put(key, b",".join([held, word]) if held else word)
 
-    def part(self) -> tuple[list[Node], list[Node]]:
+    def part(self) -> tuple[list[Replica], list[Replica]]:
         """Partition the last node. Each side suspects the other and serves all keys (`on_partition = "serve"`)."""
         majority, rest = self.nodes[:2], self.nodes[2:]
         for one in majority:

@@ -12,7 +12,8 @@ from tests.store.stores import POLICIES, bytes_of_slots
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 VALUE = bytes(1000)
 ROOM = 400_000
@@ -24,7 +25,7 @@ def keys(first: int, count: int) -> list[bytes]:
     return [b"key:%d" % number for number in range(first, first + count)]
 
 
-def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3, **options: int) -> tuple[ReplicaRing, Node]:
+def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3, **options: int) -> tuple[ReplicaRing, Replica]:
     """Return a cluster and its last node, which has little memory."""
     cluster = ReplicaRing(net, count, replicas, **options)
     for node in cluster.nodes:

@@ -19,13 +19,15 @@ from hypercache.wire.messages import (
     SlotPull,
     SlotPullResponse,
 )
-from tests.cluster.network import GivenRing, connect_raw
+from tests.cluster.network import connect_raw
+from tests.cluster.nodes import GivenRing
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.store import Store
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 KEYS = [b"key:%d" % number for number in range(200)]
 
@@ -44,19 +46,19 @@ class ReplicaRing:
         self.net = net
         self.ring = GivenRing(replicas)
         self.options = options
-        first = net.node(1, ring=self.ring, **options)
-        self.nodes = [first, *(net.node(n, join=(first,), ring=self.ring, **options) for n in range(2, count + 1))]
+        first = net.replica(1, ring=self.ring, **options)
+        self.nodes = [first, *(net.replica(n, join=(first,), ring=self.ring, **options) for n in range(2, count + 1))]
         net.until(lambda: all(len(node.linked()) == count - 1 for node in self.nodes))
         self.ring.become(self.nodes)
         net.run(0.3)
 
-    def node(self, node_id: int) -> Node:
+    def node(self, node_id: int) -> Replica:
         return next(node for node in self.nodes if node.identity.node_id == node_id)
 
-    def primary(self, key: bytes) -> Node:
+    def primary(self, key: bytes) -> Replica:
         return self.node(self.nodes[0].replicator.ring.view.primary(slot_of(key)))
 
-    def holders(self, key: bytes) -> list[Node]:
+    def holders(self, key: bytes) -> list[Replica]:
         view = self.nodes[0].replicator.ring.view
         return [self.node(node_id) for node_id in view.holders(slot_of(key), self.ring.replicas)]
 
@@ -64,11 +66,11 @@ class ReplicaRing:
         for key in keys:
             self.primary(key).store().put(key, value)
 
-    def of(self, node: Node, keys: Iterable[bytes] = KEYS) -> set[bytes]:
+    def of(self, node: Replica, keys: Iterable[bytes] = KEYS) -> set[bytes]:
         """Return the keys that a node should store."""
         return {key for key in keys if node in self.holders(key)}
 
-    def held(self, node: Node) -> set[bytes]:
+    def held(self, node: Replica) -> set[bytes]:
         return set(node.contents())
 
     def sync(self, seconds: float = 10.0, keys: Iterable[bytes] = KEYS) -> None:
@@ -81,7 +83,7 @@ class ReplicaRing:
             lambda: all(node.is_in_sync() and not node.replication.anti_entropy.jobs for node in self.nodes if node.clock.alive)
         )
 
-    def away(self, node: Node) -> None:
+    def away(self, node: Replica) -> None:
         """Partition a node and reset its links so that all nodes notice."""
         for other in self.nodes:
             if other is not node:
@@ -94,11 +96,11 @@ class ReplicaRing:
         alive = [node for node in self.nodes if node.clock.alive]
         self.net.until(lambda: all(len(node.linked()) == len(alive) - 1 for node in alive))
 
-    def restart(self, node: Node) -> Node:
+    def restart(self, node: Replica) -> Replica:
         """Kill a node and restart it without its data."""
         node.kill()
         self.net.run(0.2)
-        again = self.net.node(
+        again = self.net.replica(
             node.number, join=[each for each in self.nodes if each is not node][:1], ring=self.ring, **self.options
         )
         self.nodes[self.nodes.index(node)] = again
@@ -110,7 +112,7 @@ def five(net: Network) -> ReplicaRing:
     return ReplicaRing(net, 5, 3)
 
 
-def records(node: Node) -> int:
+def records(node: Replica) -> int:
     return node.replication.anti_entropy.records
 
 
@@ -590,7 +592,7 @@ def test_member_that_never_saw_a_key_gets_its_tombstone(net: Network) -> None:
 
 
 def test_non_members_cannot_request_digests_or_records(net: Network) -> None:
-    node = net.node(1)
+    node = net.replica(1)
     node.store().put(b"k", b"v")
     peer = connect_raw(net, node)
     peer.send(DigestRequest(False, "default", ()), SlotPull("default", (PulledSlot(slot_of(b"k")),), ()))

@@ -10,7 +10,8 @@ from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.wire.messages import Seal
 from hypercache.wire.seals import SEAL_BYTES
-from tests.cluster.network import EPOCH_SECONDS, Network, Node
+from tests.cluster.network import EPOCH_SECONDS, Network
+from tests.cluster.nodes import Replica
 from tests.net.auth.handshakes import key
 from tests.net.peers.secured.pair import frames_of, messages_of
 
@@ -22,9 +23,9 @@ def lasting(key_id: str, begin: float, end: float, seed: int = 1) -> NodeCredent
     return key(key_id, valid_from=EPOCH_SECONDS + begin, valid_to=EPOCH_SECONDS + end, seed=seed)
 
 
-def keyed(net: Network, number: int, keys: list[NodeCredential], join: tuple[Node, ...] = (), ahead: float = 0.0) -> Node:
+def keyed(net: Network, number: int, keys: list[NodeCredential], join: tuple[Replica, ...] = (), ahead: float = 0.0) -> Replica:
     """Return a node that uses the live list `keys` and whose clock is `ahead` seconds fast."""
-    node = net.node(number, join=join, ahead=ahead)
+    node = net.replica(number, join=join, ahead=ahead)
     node.peers.layers = [SigningFactory()]
     node.membership.provider = SharedKeyProvider(lambda: Keyring(keys), node.identity.node_id, node.wall, skew=SKEW)
     return node

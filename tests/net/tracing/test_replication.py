@@ -16,7 +16,8 @@ from hypercache.wire import Capability, Extension, Operation
 from hypercache.wire.messages import ReplicateData
 from hypercache.wire.tracing import parent_span_id, span_id, trace_id
 from tests.changes.pipes import NOW_MS, opened
-from tests.cluster.network import Network, Node
+from tests.cluster.network import Network
+from tests.cluster.nodes import Replica
 from tests.cluster.test_base_peers import join
 from tests.net.tracing.recording import TRACE_ID, TRACEPARENT, RecordingTracer
 from tests.resp.exchange import EngineClient, request
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from hypercache.wire.extension import Trace
 
 
-def trace_node(node: Node) -> RecordingTracer:
+def trace_node(node: Replica) -> RecordingTracer:
     """Enable tracing of a node's outgoing and incoming messages."""
     tracer = RecordingTracer(node_id=node.identity.node_id, seed=node.number)
     node.replicator.tracer, tracer.changed = tracer, node.replicator.traced
@@ -35,7 +36,7 @@ def trace_node(node: Node) -> RecordingTracer:
     return tracer
 
 
-def compiled_event_loop(node: Node, tracer: RecordingTracer) -> EngineClient:
+def compiled_event_loop(node: Replica, tracer: RecordingTracer) -> EngineClient:
     client = EngineClient()
     client.keyspace = client.server.keyspace = node.keyspace
     client.server.tracer = tracer
@@ -44,7 +45,7 @@ def compiled_event_loop(node: Node, tracer: RecordingTracer) -> EngineClient:
     return client
 
 
-def run(node: Node, client: EngineClient, *args: str | int) -> bytes:
+def run(node: Replica, client: EngineClient, *args: str | int) -> bytes:
     client.now_ms = node.now_ms()
     reply = client.run(*args)
     node.replicator.poke()
@@ -60,8 +61,8 @@ class TracedReplicas:
 
     def __init__(self, net: Network, count: int) -> None:
         self.net = net
-        first = net.node(1)
-        self.nodes = [first, *(net.node(number, join=(first,)) for number in range(2, count + 1))]
+        first = net.replica(1)
+        self.nodes = [first, *(net.replica(number, join=(first,)) for number in range(2, count + 1))]
         self.tracers = [trace_node(node) for node in self.nodes]
         net.until(lambda: all(len(node.linked()) == count - 1 for node in self.nodes))
         net.run(0.3)
@@ -150,7 +151,7 @@ def test_change_from_a_member_is_not_propagated(net: Network) -> None:
 
 
 def test_a_base_peer_gets_its_change_without_a_trace(net: Network) -> None:
-    node = net.node(1)
+    node = net.replica(1)
     tracer = trace_node(node)
     peer = join(net, node)
     client = compiled_event_loop(node, tracer)
@@ -163,8 +164,8 @@ def test_a_base_peer_gets_its_change_without_a_trace(net: Network) -> None:
 
 
 def test_peer_without_the_tracing_capability_gets_no_trace(net: Network) -> None:
-    one = net.node(1)
-    two = net.node(2, join=(one,))
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
     two.membership.facts = msgspec.structs.replace(
         two.membership.facts, capabilities=two.membership.facts.capabilities & ~Capability.TRACING
     )

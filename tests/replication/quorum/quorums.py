@@ -1,150 +1,35 @@
-"""In-memory cluster with quorum stores and clients, wired like a real node."""
+"""Nodes with a quorum store on an in-memory network, and their clients."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.task import LoopingCall
-
 from hypercache.cluster_state.commands import CreateStore
-from hypercache.config import load_settings
-from hypercache.limits import EXPIRY_TICK_SECONDS
-from hypercache.raft_stores.command_replay import Replayer
-from hypercache.raft_stores.named_stores import ClusterStores
-from hypercache.replication.quorum.handlers import quorum_handlers
-from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
-from hypercache.replication.quorum.manager import QuorumStores
-from hypercache.replication.ring_view import RingView
-from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
-from hypercache.roles.wiring.persistence import LocalPersistence
-from hypercache.routing.command_handler import CommandHandler
-from hypercache.routing.router import Router
-from hypercache.routing.scatter_gather import FlushOptions
+from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store import built_in_policies
-from tests.cluster.network import Network, Node
-from tests.raft_driver.drivers import HeldJournal
-from tests.resp.exchange import NoClients, request
+from tests.cluster.network import Network
+from tests.cluster.nodes import Node
+from tests.resp.exchange import request
 
 if TYPE_CHECKING:
-    import random
-    from pathlib import Path
-
-    from hypercache.cluster_state.state import ControlState
     from hypercache.replication.quorum.store import QuorumStore
 
 LEASE_SECONDS = 2.0
 TIMEOUT_SECONDS = 5.0
 STORE = "sure"
+# Few virtual nodes keep ring computation fast.
+SETTINGS = ("cluster.vnodes=16", f"replication.lease={LEASE_SECONDS}", f"cluster.forward_timeout={TIMEOUT_SECONDS}")
 
 
 class QuorumNode(Node):
-    """Node that serves clients.
-
-    Args:
-        keeps: ``persistence.…`` settings without the section name. If empty, the node has no persistence.
-    """
+    """A node with shortcuts to its quorum store. ``keeps`` has ``persistence.…`` settings without the section name."""
 
     def __init__(self, net: Network, number: int, *, keeps: tuple[str, ...] = (), **options: Any) -> None:
-        self._keeps = keeps
-        self.persistence: LocalPersistence | None = None
-        super().__init__(net, number, **options)
-
-    def _read_back(self, kept: Path) -> LocalPersistence:
-        """Start persistence on a disk with simulated latency and load the existing data."""
-        persistence = LocalPersistence(
-            load_settings(overrides=[f"persistence.{each}" for each in self._keeps]).persistence,
-            self.identity,
-            self.keyspace,
-            self.replication.changes,
-            data_dir=kept,
-            reactor=self.clock,
-            failed=self.failures.append,
-            stop=self.kill,
-            wall=self.wall,
-            make_journals=lambda _: (HeldJournal(self.clock), HeldJournal(self.clock)),  # type: ignore[arg-type, return-value]
-        )
-        loaded: list[Any] = []
-        persistence.start().addBoth(loaded.append)
-        while not loaded:
-            self.net.clock.advance(0)
-        assert loaded == [None]
-        return persistence
-
-    def _make_control(self, kept: Path, settings: Any, rng: random.Random) -> Any:
-        control = super()._make_control(kept, settings, rng)
-        self.ring = RingView(self.identity.node_id, self.identity.boot)
-        self.named = ClusterStores(
-            control, self.machine, self.keyspace, built_in_policies(), self.clock, boots_committed=control.boot_barrier.known
-        )
-        self.quorum = QuorumStores(
-            self.identity.boot,
-            self.keyspace,
-            self.replication.changes,
-            self.ring,
-            link_to=self.link_to,
-            clock=self.clock,
-            lease=LEASE_SECONDS,
-            timeout=TIMEOUT_SECONDS,
-        )
-        self.quorum.replay = Replayer(lambda _, failure: self.failures.append(failure)).replay
-        if self._keeps:
-            self.persistence = self._read_back(kept)
-            self.quorum.persistence = self.persistence.levels
-        self.service = LeaseService(control, seconds=LEASE_SECONDS, clock=self.clock)
-        renewer = LeaseRenewer(self.quorum, self.identity.boot, control, self.service, link_to=self.link_to, seconds=LEASE_SECONDS)
-        self.quorum.renew_lease = renewer.renew_if_due
-        table = built_in_commands()
-        self.server = ServerContext(
-            version="0",
-            run_id="0" * 40,
-            started_ms=self.now_ms(),
-            password=b"",
-            clients=NoClients(),
-            keyspace=self.keyspace,
-            rng=rng,
-            report_failure=lambda _, failure: self.failures.append(failure),
-            sections={},
-        )
-        self.server.table = table
-        self.server.stores = self.named
-        self.router = self.server.router = Router(
-            self.ring,
-            replicas=3,
-            link_to=self.link_to,
-            clock=self.clock,
-            client_address=lambda node_id: None,
-            timeout=TIMEOUT_SECONDS,
-            quorum=self.quorum,
-            flush=FlushOptions(self.named.empty),
-        )
-        self.quorum.opened = lambda: self.keyspace.own_slots(self.router.owned)
-        poke = self.replication.changes.schedule_dispatch
-        for handler in (
-            *quorum_handlers(self.quorum, self.service),
-            CommandHandler(self.server, table, clock=self.clock, wall=self.wall, after=poke),
-        ):
-            self.peers.router.add(handler)
-        self.machine.on_control = self._agreed
-        control.data.is_in_sync, control.data.is_fit = self.quorum.is_in_sync, self.quorum.can_reach_majority
-        control.data.hand_over = self.quorum.hand_over
-        control.data.plan_stats = lambda plan: (0, self.quorum.unready(plan), 0, 0)
-        # Advance the stores' time even without traffic, as a real node does.
-        clock: Any = self.clock
-        ticking = LoopingCall(lambda: self.keyspace.advance(self.now_ms()))
-        ticking.clock = clock
-        ticking.start(EXPIRY_TICK_SECONDS, now=False)
-        return control
-
-    def _agreed(self, before: ControlState, behind: ControlState) -> None:
-        self.named.changed(before, behind)
-        self.ring.applied(behind)
-        self.control_agreed(before, behind)
-        self.quorum.applied(before, behind)
-
-    def control_agreed(self, before: ControlState, behind: ControlState) -> None:
-        if self.control is not None:
-            self.control.state_changed(before, behind)
+        super().__init__(net, number, overrides=[*SETTINGS, *(f"persistence.{each}" for each in keeps)], **options)
+        self.ring, self.quorum = self.parts.data.sharding.ring, self.parts.data.sharding.quorum
+        self.named = self.parts.cluster.consensus.stores
+        self.server = self.parts.server.clients.server
+        self.router = self.server.router
 
     def link_to(self, node_id: int) -> Any:
         return self.membership.link_to(node_id)
@@ -206,7 +91,7 @@ class Client:
         return self.replies()
 
 
-class Cluster:
+class QuorumGroup:
     """Nodes that serve one quorum store.
 
     Args:
@@ -229,11 +114,8 @@ class Cluster:
         """Start a new node, or restart node ``number``."""
         known = number or len(self.nodes) + 1
         join = () if known == 1 else (self.nodes[0].address,)
-        # Few virtual nodes keep ring computation fast.
-        options.setdefault("overrides", ("cluster.vnodes=16",))
         options.setdefault("keeps", self.keeps)
-        node = QuorumNode(self.net, known, with_consensus=True, join=join, **options)
-        self.net.nodes.append(node)
+        node = QuorumNode(self.net, known, join=join, **options)
         if number:
             self.nodes[number - 1] = node
         else:

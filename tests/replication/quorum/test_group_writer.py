@@ -14,15 +14,15 @@ from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.resp.replies import OK, bulk
 from hypercache.wire import Status
 from hypercache.wire.messages import QuorumWrite
-from tests.replication.quorum.quorums import STORE, Cluster, QuorumNode
+from tests.replication.quorum.quorums import STORE, QuorumGroup, QuorumNode
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
 
 
 @pytest.fixture
-def cluster(net: Network) -> Cluster:
-    cluster = Cluster(net)
+def cluster(net: Network) -> QuorumGroup:
+    cluster = QuorumGroup(net)
     cluster.make()
     return cluster
 
@@ -42,7 +42,7 @@ def withhold(primary: QuorumNode, *replicas: QuorumNode) -> list[Any]:
     return withheld
 
 
-def test_plain_writes_are_neither_tracked_nor_decoded_singly(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plain_writes_are_neither_tracked_nor_decoded_singly(cluster: QuorumGroup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(QuorumPrimary, "track_singly")
     if COMPILED:
         monkeypatch.delattr(QuorumReplica, "write")
@@ -52,7 +52,7 @@ def test_plain_writes_are_neither_tracked_nor_decoded_singly(cluster: Cluster, m
     cluster.net.until(lambda: all((node.stored(b"k"), node.stored(b"{k}2")) == (b"1", None) for node in cluster.nodes))
 
 
-def test_a_packed_write_is_a_quorum_write_on_the_wire(cluster: Cluster) -> None:
+def test_a_packed_write_is_a_quorum_write_on_the_wire(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     for line in ("set {k}gone 1", "del {k}gone", "set k 1 ex 99", "sadd {k}s a"):
         primary.client().run(*line.split())
@@ -62,7 +62,7 @@ def test_a_packed_write_is_a_quorum_write_on_the_wire(cluster: Cluster) -> None:
     assert message.encode_frame() == QuorumWrite(7, STORE, tuple(current_record(store, key) for key in keys)).encode_frame()
 
 
-def test_a_read_waits_for_the_group_of_its_key_only(cluster: Cluster) -> None:
+def test_a_read_waits_for_the_group_of_its_key_only(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     writer, reader, other = (primary.client() for _ in range(3))
     withheld = withhold(primary, *cluster.others(primary))
@@ -76,7 +76,7 @@ def test_a_read_waits_for_the_group_of_its_key_only(cluster: Cluster) -> None:
     assert (writer.replies(), reader.replies()) == (OK, bulk(b"1"))
 
 
-def test_a_write_completes_if_the_replica_that_got_the_group_stalls(cluster: Cluster) -> None:
+def test_a_write_completes_if_the_replica_that_got_the_group_stalls(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     lagging, stalling = cluster.others(primary)
     client = primary.client()
@@ -94,7 +94,7 @@ def test_a_write_completes_if_the_replica_that_got_the_group_stalls(cluster: Clu
     assert (client.replies(), lagging.stored(b"k")) == (OK, b"last")
 
 
-def test_a_group_with_a_stamp_from_the_future_is_not_applied_in_part(cluster: Cluster) -> None:
+def test_a_group_with_a_stamp_from_the_future_is_not_applied_in_part(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     store, replica = primary.part.store, cluster.others(primary)[0]
     store.put(b"k", b"1")
@@ -106,7 +106,7 @@ def test_a_group_with_a_stamp_from_the_future_is_not_applied_in_part(cluster: Cl
     assert replica.stored(b"k") is None
 
 
-def test_flush_fails_the_writes_of_a_group_and_leaves_no_tombstone(cluster: Cluster) -> None:
+def test_flush_fails_the_writes_of_a_group_and_leaves_no_tombstone(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     client, part = primary.client(), primary.part
     withhold(primary, *cluster.others(primary))

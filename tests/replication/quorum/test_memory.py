@@ -12,7 +12,7 @@ from hypercache.config import LoadingSettings
 from hypercache.resp.replies import NIL2, OK, bulk
 from hypercache.slots import slot_of
 from hypercache.storage_tier.loading.read_through import OriginSource
-from tests.replication.quorum.quorums import STORE, Cluster
+from tests.replication.quorum.quorums import STORE, QuorumGroup
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def cluster(net: Network) -> Cluster:
-    cluster = Cluster(net)
+def cluster(net: Network) -> QuorumGroup:
+    cluster = QuorumGroup(net)
     cluster.make()
     return cluster
 
@@ -29,7 +29,7 @@ def cluster(net: Network) -> Cluster:
 # Memory limits. These tests use one slot, because the first key of each slot has extra overhead.
 
 
-def test_full_store_rejects_writes_and_accepts_deletions(cluster: Cluster) -> None:
+def test_full_store_rejects_writes_and_accepts_deletions(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     assert client.run("set", "{t}first", "v") == OK
     for node in cluster.nodes:
@@ -44,7 +44,7 @@ def test_full_store_rejects_writes_and_accepts_deletions(cluster: Cluster) -> No
     assert client.run("set", "{t}new", "v") == OK
 
 
-def test_write_is_rejected_instead_of_blocking_on_slightly_smaller_replicas(cluster: Cluster) -> None:
+def test_write_is_rejected_instead_of_blocking_on_slightly_smaller_replicas(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     assert client.run("set", "{t}first", "v") == OK
     for number, node in enumerate(cluster.nodes):
@@ -53,7 +53,7 @@ def test_write_is_rejected_instead_of_blocking_on_slightly_smaller_replicas(clus
     assert replies == {b"+OK\r", b"-OOM"}
 
 
-def test_full_replicas_accept_deletions_while_writes_are_blocked(cluster: Cluster) -> None:
+def test_full_replicas_accept_deletions_while_writes_are_blocked(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     keys = [key for number in range(60) if cluster.primary_of(key := b"key:%d" % number) is cluster.nodes[0]]
     for key in keys[:6]:
@@ -92,7 +92,7 @@ class Origin:
         """Do nothing."""
 
 
-def load_into(cluster: Cluster, origin: Origin) -> None:
+def load_into(cluster: QuorumGroup, origin: Origin) -> None:
     for node in cluster.nodes:
         loading = OriginSource(
             origin,
@@ -106,11 +106,11 @@ def load_into(cluster: Cluster, origin: Origin) -> None:
         loading.attach()
 
 
-def holders(cluster: Cluster, key: bytes, value: bytes) -> list[QuorumNode]:
+def holders(cluster: QuorumGroup, key: bytes, value: bytes) -> list[QuorumNode]:
     return [node for node in cluster.nodes if node.clock.alive and node.stored(key) == value]
 
 
-def test_missing_key_is_loaded_once_and_replicated_before_it_is_returned(cluster: Cluster) -> None:
+def test_missing_key_is_loaded_once_and_replicated_before_it_is_returned(cluster: QuorumGroup) -> None:
     origin = Origin()
     load_into(cluster, origin)
     clients = [node.client() for node in cluster.nodes]
@@ -131,7 +131,7 @@ def test_missing_key_is_loaded_once_and_replicated_before_it_is_returned(cluster
     assert origin.calls == [b"k", b"none"]
 
 
-def test_loaded_value_does_not_overwrite_a_client_write(cluster: Cluster) -> None:
+def test_loaded_value_does_not_overwrite_a_client_write(cluster: QuorumGroup) -> None:
     origin = Origin()
     load_into(cluster, origin)
     held = origin.stored = Deferred()
@@ -144,7 +144,7 @@ def test_loaded_value_does_not_overwrite_a_client_write(cluster: Cluster) -> Non
     assert reader.replies() == bulk(b"new")
 
 
-def test_former_primary_discards_a_late_load(cluster: Cluster) -> None:
+def test_former_primary_discards_a_late_load(cluster: QuorumGroup) -> None:
     origin = Origin()
     load_into(cluster, origin)
     held = origin.stored = Deferred()

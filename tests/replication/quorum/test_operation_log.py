@@ -15,7 +15,7 @@ from hypercache.resp.replies import OK, bulk
 from hypercache.values.expiring_hashes import LingeringHash, expire_at
 from hypercache.wire.messages import QuorumCompare, QuorumWrite
 from tests.raft_stores.test_large_values import SMALL_CHANGES, fill, peak_bytes
-from tests.replication.quorum.quorums import TIMEOUT_SECONDS, Cluster
+from tests.replication.quorum.quorums import TIMEOUT_SECONDS, QuorumGroup
 from tests.resp.exchange import EngineClient
 
 if TYPE_CHECKING:
@@ -25,17 +25,17 @@ LENGTH = 1_000_000
 
 
 @pytest.fixture
-def cluster(net: Network) -> Cluster:
-    cluster = Cluster(net)
+def cluster(net: Network) -> QuorumGroup:
+    cluster = QuorumGroup(net)
     cluster.make()
     return cluster
 
 
-def is_everywhere(cluster: Cluster, key: bytes, value: bytes) -> bool:
+def is_everywhere(cluster: QuorumGroup, key: bytes, value: bytes) -> bool:
     return all(node.stored(key) == value for node in cluster.nodes if node.clock.alive)
 
 
-def test_small_change_to_a_large_value_is_replicated_as_a_delta(cluster: Cluster) -> None:
+def test_small_change_to_a_large_value_is_replicated_as_a_delta(cluster: QuorumGroup) -> None:
     client = cluster.primary_of(b"k").client()
     assert client.run("set", "k", bytes(LENGTH)) == OK
     before = sum(transport.written for transport in cluster.net.transports)
@@ -63,7 +63,7 @@ MORE_CHANGES = {
 }
 
 
-def test_a_small_change_encodes_and_copies_no_large_value(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_small_change_encodes_and_copies_no_large_value(cluster: QuorumGroup, monkeypatch: pytest.MonkeyPatch) -> None:
     client = cluster.primary_of(b"k").client()
     peaks: list[int] = []
 
@@ -106,7 +106,7 @@ def test_a_small_change_encodes_and_copies_no_large_value(cluster: Cluster, monk
     assert not costly
 
 
-def test_a_new_deadline_does_not_resend_a_large_value(cluster: Cluster) -> None:
+def test_a_new_deadline_does_not_resend_a_large_value(cluster: QuorumGroup) -> None:
     client = cluster.primary_of(b"k").client()
     assert client.run("set", "k", bytes(LENGTH)) == OK
     cluster.net.until(lambda: is_everywhere(cluster, b"k", bytes(LENGTH)))
@@ -116,7 +116,7 @@ def test_a_new_deadline_does_not_resend_a_large_value(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("command", ["set", "rename"])
-def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster, command: str) -> None:
+def test_large_value_gets_a_longer_quorum_timeout(cluster: QuorumGroup, command: str) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "l{k}", bytes(3 * MIB)) == OK
     clients = [primary.client() for _ in range(2)]
@@ -138,7 +138,7 @@ def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster, command: str
     assert clients[1].session.withheld_error.startswith("UNKNOWN ")
 
 
-def test_replica_that_cannot_apply_a_delta_gets_the_full_value(cluster: Cluster) -> None:
+def test_replica_that_cannot_apply_a_delta_gets_the_full_value(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     client = primary.client()
     assert client.run("set", "k", bytes(LENGTH)) == OK
@@ -150,7 +150,7 @@ def test_replica_that_cannot_apply_a_delta_gets_the_full_value(cluster: Cluster)
     assert not any(node.failures for node in cluster.nodes)
 
 
-def test_large_values_converge_despite_link_resets(cluster: Cluster) -> None:
+def test_large_values_converge_despite_link_resets(cluster: QuorumGroup) -> None:
     rng = random.Random(1)
     keys = [b"k%d" % number for number in range(4)]
     client = cluster.nodes[0].client()

@@ -11,7 +11,7 @@ from hypercache.replication.quorum import manager
 from hypercache.resp.definitions import StoreRequest
 from hypercache.roles.process.step_down import hand_over
 from hypercache.slots import SLOTS
-from tests.replication.quorum.quorums import STORE, Cluster, QuorumNode
+from tests.replication.quorum.quorums import STORE, QuorumGroup, QuorumNode
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -20,20 +20,20 @@ ALWAYS = ("mode=log", "fsync=always", "segment=262144")
 
 
 @pytest.fixture
-def cluster(net: Network) -> Cluster:
-    cluster = Cluster(net)
+def cluster(net: Network) -> QuorumGroup:
+    cluster = QuorumGroup(net)
     cluster.make()
     return cluster
 
 
-def fill(cluster: Cluster, count: int = 40) -> None:
+def fill(cluster: QuorumGroup, count: int = 40) -> None:
     client = cluster.nodes[0].client()
     for number in range(count):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
     assert client.run("del", "key:7") == b":1\r\n"
 
 
-def found(cluster: Cluster, count: int = 40) -> None:
+def found(cluster: QuorumGroup, count: int = 40) -> None:
     for node in cluster.nodes:
         client = node.client()
         for number in range(count):
@@ -42,7 +42,7 @@ def found(cluster: Cluster, count: int = 40) -> None:
             assert client.run("get", f"key:{number}") == expected
 
 
-def outage(cluster: Cluster) -> None:
+def outage(cluster: QuorumGroup) -> None:
     """Kill all nodes at once and restart them."""
     for node in cluster.nodes:
         node.kill()
@@ -52,7 +52,7 @@ def outage(cluster: Cluster) -> None:
 
 
 def test_store_recovers_automatically_from_a_full_outage_with_fsync_always(net: Network) -> None:
-    cluster = Cluster(net, keeps=ALWAYS)
+    cluster = QuorumGroup(net, keeps=ALWAYS)
     cluster.make()
     fill(cluster)
     outage(cluster)
@@ -69,7 +69,7 @@ def created_at_once(node: QuorumNode) -> list[bytes]:
 
 
 def test_store_created_before_cluster_bootstrap_is_served(net: Network) -> None:
-    node = QuorumNode(net, 1, with_consensus=True)
+    node = QuorumNode(net, 1)
     net.nodes.append(node)
     replies = created_at_once(node)
     net.until(lambda: replies)
@@ -79,7 +79,7 @@ def test_store_created_before_cluster_bootstrap_is_served(net: Network) -> None:
 
 @pytest.mark.parametrize("asked", [0, 1, 2])
 def test_store_created_while_all_nodes_start_is_served(net: Network, asked: int) -> None:
-    cluster = Cluster(net)
+    cluster = QuorumGroup(net)
     outage(cluster)
     replies = created_at_once(cluster.nodes[asked])
     net.until(lambda: replies)
@@ -88,7 +88,7 @@ def test_store_created_while_all_nodes_start_is_served(net: Network, asked: int)
 
 
 def test_node_with_an_uncommitted_boot_cannot_create_a_store(net: Network) -> None:
-    cluster = Cluster(net)
+    cluster = QuorumGroup(net)
     for node in cluster.nodes:
         node.kill()
     replies = created_at_once(cluster.add(1))
@@ -98,7 +98,7 @@ def test_node_with_an_uncommitted_boot_cannot_create_a_store(net: Network) -> No
 
 def test_tombstones_are_kept_while_a_node_is_down(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "QUORUM_WHOLE_SECONDS", 1.0)
-    cluster = Cluster(net)
+    cluster = QuorumGroup(net)
     cluster.make()
     parts = [node.part.store for node in cluster.nodes]
     net.until(lambda: all(store.forgets for store in parts), 5)
@@ -106,7 +106,7 @@ def test_tombstones_are_kept_while_a_node_is_down(net: Network, monkeypatch: pyt
     net.until(lambda: not any(store.forgets for store in parts[:2]), 10)
 
 
-def test_stopping_node_hands_over_its_slots_first(cluster: Cluster) -> None:
+def test_stopping_node_hands_over_its_slots_first(cluster: QuorumGroup) -> None:
     net, leaving = cluster.net, cluster.nodes[1]
     key = next(b"k%d" % number for number in range(100) if cluster.primary_of(b"k%d" % number) is leaving)
     client = cluster.nodes[0].client()
@@ -128,7 +128,7 @@ def test_stopping_node_hands_over_its_slots_first(cluster: Cluster) -> None:
     assert client.run("get", key) == f"${len(shown)}\r\n{shown}\r\n".encode()
 
 
-def test_node_is_unfit_as_primary_until_it_reaches_a_majority_again(cluster: Cluster) -> None:
+def test_node_is_unfit_as_primary_until_it_reaches_a_majority_again(cluster: QuorumGroup) -> None:
     node = cluster.nodes[1]
     assert node.quorum.can_reach_majority()
     cluster.cut(node)

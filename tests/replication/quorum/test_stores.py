@@ -15,35 +15,35 @@ from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire.messages import ComparedSlots, GenericError, QuorumCompare, QuorumCompared, QuorumWrite, ReplicateData
 from tests.cluster.network import Network
-from tests.replication.quorum.quorums import LEASE_SECONDS, STORE, TIMEOUT_SECONDS, Cluster, QuorumNode
+from tests.replication.quorum.quorums import LEASE_SECONDS, STORE, TIMEOUT_SECONDS, QuorumGroup, QuorumNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
 @pytest.fixture
-def cluster(net: Network) -> Cluster:
-    cluster = Cluster(net)
+def cluster(net: Network) -> QuorumGroup:
+    cluster = QuorumGroup(net)
     cluster.make()
     return cluster
 
 
 @pytest.fixture(scope="module")
-def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[QuorumGroup]:
     """Cluster shared by the tests that inject no faults."""
     network = Network(tmp_path_factory.mktemp("whole"))
-    cluster = Cluster(network)
+    cluster = QuorumGroup(network)
     cluster.make()
     yield cluster
     network.close()
 
 
-def persisted_by(cluster: Cluster, key: bytes, value: bytes) -> int:
+def persisted_by(cluster: QuorumGroup, key: bytes, value: bytes) -> int:
     """Return how many nodes hold a value."""
     return sum(node.clock.alive and node.stored(key) == value for node in cluster.nodes)
 
 
-def test_new_store_serves_every_key_through_every_node(whole: Cluster) -> None:
+def test_new_store_serves_every_key_through_every_node(whole: QuorumGroup) -> None:
     clients = [node.client() for node in whole.nodes]
     for number in range(30):
         assert clients[number % 3].run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -60,7 +60,7 @@ def test_new_store_serves_every_key_through_every_node(whole: Cluster) -> None:
     assert not any(node.failures for node in whole.nodes)
 
 
-def test_a_write_is_answered_when_a_majority_has_it(cluster: Cluster) -> None:
+def test_a_write_is_answered_when_a_majority_has_it(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     one, other = cluster.others(primary)
     cluster.net.cut(primary, other)
@@ -68,7 +68,7 @@ def test_a_write_is_answered_when_a_majority_has_it(cluster: Cluster) -> None:
     assert (one.stored(b"k"), other.stored(b"k")) == (b"v", None)
 
 
-def test_write_without_a_majority_blocks_its_reply_and_reads_of_its_key(cluster: Cluster) -> None:
+def test_write_without_a_majority_blocks_its_reply_and_reads_of_its_key(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "old") == b"+OK\r\n"
     cluster.cut(primary)
@@ -82,7 +82,7 @@ def test_write_without_a_majority_blocks_its_reply_and_reads_of_its_key(cluster:
     assert other.run("get", "{k}other", seconds=0.1) == b"$-1\r\n"
 
 
-def test_timed_out_write_gets_unknown_and_read_gets_tryagain(cluster: Cluster) -> None:
+def test_timed_out_write_gets_unknown_and_read_gets_tryagain(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     cluster.cut(primary)
     writer, reader = primary.client(), primary.client()
@@ -100,7 +100,7 @@ def test_timed_out_write_gets_unknown_and_read_gets_tryagain(cluster: Cluster) -
     assert cluster.primary_of(b"k").client().run("get", "k") in (b"$3\r\nnew\r\n", b"$-1\r\n")
 
 
-def test_pending_write_succeeds_if_the_partition_heals_in_time(cluster: Cluster) -> None:
+def test_pending_write_succeeds_if_the_partition_heals_in_time(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     cluster.cut(primary)
     writer = primary.client()
@@ -114,7 +114,7 @@ def test_pending_write_succeeds_if_the_partition_heals_in_time(cluster: Cluster)
     assert persisted_by(cluster, b"k", b"new") >= 2
 
 
-def test_partitioned_primary_serves_no_stale_read_after_failover(cluster: Cluster) -> None:
+def test_partitioned_primary_serves_no_stale_read_after_failover(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "old") == b"+OK\r\n"
     old = primary.client()
@@ -140,7 +140,7 @@ def test_partitioned_primary_serves_no_stale_read_after_failover(cluster: Cluste
     assert b"old" not in old.replies()
 
 
-def test_successor_waits_for_the_former_primary_lease_to_expire(cluster: Cluster) -> None:
+def test_successor_waits_for_the_former_primary_lease_to_expire(cluster: QuorumGroup) -> None:
     leader = next(node for node in cluster.nodes if node.leads)
     primary = cluster.others(leader)[0]
     key = next(b"k%d" % number for number in range(100) if cluster.primary_of(b"k%d" % number) is primary)
@@ -157,7 +157,7 @@ def test_successor_waits_for_the_former_primary_lease_to_expire(cluster: Cluster
     assert cluster.net.clock.seconds() - began > LEASE_SECONDS
 
 
-def test_successor_skips_the_lease_wait_after_a_step_down(cluster: Cluster) -> None:
+def test_successor_skips_the_lease_wait_after_a_step_down(cluster: QuorumGroup) -> None:
     primary = next(node for node in cluster.nodes if not node.leads)
     slot = next(slot for slot in range(SLOTS) if primary.part.primary.owned[slot])
     primary.control.step_back()
@@ -165,7 +165,7 @@ def test_successor_skips_the_lease_wait_after_a_step_down(cluster: Cluster) -> N
     assert not primary.part.primary.owned[slot]
 
 
-def test_replica_that_skips_a_ring_version_syncs_with_unchanged_primaries(cluster: Cluster) -> None:
+def test_replica_that_skips_a_ring_version_syncs_with_unchanged_primaries(cluster: QuorumGroup) -> None:
     leader = next(node for node in cluster.nodes if node.leads)
     replica = cluster.others(leader)[0]
     cluster.net.until(lambda: all(replica.part.synced.proven), 10)
@@ -181,7 +181,7 @@ def test_replica_that_skips_a_ring_version_syncs_with_unchanged_primaries(cluste
     assert replica.quorum.is_in_sync()
 
 
-def test_acknowledged_writes_survive_the_loss_of_their_primary(cluster: Cluster) -> None:
+def test_acknowledged_writes_survive_the_loss_of_their_primary(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -197,7 +197,7 @@ def test_acknowledged_writes_survive_the_loss_of_their_primary(cluster: Cluster)
             assert client.run("get", f"key:{number}") == expected
 
 
-def test_restarted_replica_counts_only_after_it_has_caught_up(cluster: Cluster) -> None:
+def test_restarted_replica_counts_only_after_it_has_caught_up(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -220,7 +220,7 @@ def test_restarted_replica_counts_only_after_it_has_caught_up(cluster: Cluster) 
     assert [again.stored(b"key:%d" % number) for number in range(60)] == [b"%d" % number for number in range(60)]
 
 
-def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster: Cluster) -> None:
+def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     mine = next(b"m%d" % number for number in range(100) if cluster.primary_of(b"m%d" % number) is cluster.nodes[0])
     remote = next(b"t%d" % number for number in range(100) if cluster.primary_of(b"t%d" % number) is cluster.nodes[1])
@@ -244,7 +244,7 @@ def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster
         assert refused.endswith(b"HYPERCACHE.STORE RECOVER sure ACCEPT-LOSS\r\n")
 
 
-def test_accept_loss_serves_the_remaining_data(cluster: Cluster) -> None:
+def test_accept_loss_serves_the_remaining_data(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     for number in range(30):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -266,7 +266,7 @@ def test_accept_loss_serves_the_remaining_data(cluster: Cluster) -> None:
     assert cluster.nodes[0].client().run("hypercache.store", "recover", "none", "accept-loss").startswith(b"-ERR no such store")
 
 
-def test_value_larger_than_a_frame_is_rejected_before_the_write(whole: Cluster) -> None:
+def test_value_larger_than_a_frame_is_rejected_before_the_write(whole: QuorumGroup) -> None:
     for node in whole.nodes:
         node.quorum.value_max = 1000
     client = whole.nodes[0].client()
@@ -279,7 +279,7 @@ def test_value_larger_than_a_frame_is_rejected_before_the_write(whole: Cluster) 
         node.quorum.value_max = 1 << 20
 
 
-def test_value_size_limit_applies_to_compiled_commands(whole: Cluster) -> None:
+def test_value_size_limit_applies_to_compiled_commands(whole: QuorumGroup) -> None:
     for node in whole.nodes:
         node.quorum.value_max = 2_000_000
     client = whole.nodes[0].client()
@@ -292,7 +292,7 @@ def test_value_size_limit_applies_to_compiled_commands(whole: Cluster) -> None:
         node.quorum.value_max = 1 << 30
 
 
-def test_expiry_is_a_write_of_the_primary(cluster: Cluster) -> None:
+def test_expiry_is_a_write_of_the_primary(cluster: QuorumGroup) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "v", "px", 500) == b"+OK\r\n"
     cluster.net.until(lambda: persisted_by(cluster, b"k", b"v") == 3)
@@ -306,7 +306,7 @@ def test_expiry_is_a_write_of_the_primary(cluster: Cluster) -> None:
     assert [other.stored(b"k") for other in cluster.others(primary)] == [b"v", b"v"]
 
 
-def test_keys_expire_on_all_nodes_without_being_read(whole: Cluster) -> None:
+def test_keys_expire_on_all_nodes_without_being_read(whole: QuorumGroup) -> None:
     client = whole.nodes[0].client()
     for number in range(20):
         assert client.run("set", f"key:{number}", number, "px", 300) == b"+OK\r\n"
@@ -314,7 +314,7 @@ def test_keys_expire_on_all_nodes_without_being_read(whole: Cluster) -> None:
     assert client.run("get", "key:3") == b"$-1\r\n"
 
 
-def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: Cluster) -> None:
+def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: QuorumGroup) -> None:
     client = cluster.nodes[0].client()
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -338,7 +338,7 @@ def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: Cluster) -
 
 
 def test_draining_a_node_loses_no_data(net: Network) -> None:
-    cluster = Cluster(net, 4)
+    cluster = QuorumGroup(net, 4)
     cluster.make()
     client = cluster.nodes[0].client()
     for number in range(60):
@@ -356,7 +356,7 @@ def test_draining_a_node_loses_no_data(net: Network) -> None:
 
 
 def test_plan_waits_until_every_primary_is_ready(net: Network) -> None:
-    cluster = Cluster(net)
+    cluster = QuorumGroup(net)
     cluster.make(replicas=1)
     leader, one, other = cluster.nodes
     client = leader.client()
@@ -372,7 +372,7 @@ def test_plan_waits_until_every_primary_is_ready(net: Network) -> None:
     cluster.net.until(lambda: newcomer.id in {each.node_id for each in leader.cluster_state.ring}, 20)
 
 
-def test_recreated_store_is_empty(whole: Cluster) -> None:
+def test_recreated_store_is_empty(whole: QuorumGroup) -> None:
     assert whole.nodes[0].client().run("set", "k", "v") == b"+OK\r\n"
     leader = next(node for node in whole.nodes if node.leads)
     assert leader.propose(DropStore(STORE)).ok
@@ -382,7 +382,7 @@ def test_recreated_store_is_empty(whole: Cluster) -> None:
     assert whole.nodes[1].client().run("set", "k", "w") == b"+OK\r\n"
 
 
-def test_node_that_missed_a_flush_resurrects_no_keys(cluster: Cluster) -> None:
+def test_node_that_missed_a_flush_resurrects_no_keys(cluster: QuorumGroup) -> None:
     leader = next(node for node in cluster.nodes if node.leads)
     away, door = cluster.others(leader)
     client = door.client()
@@ -407,17 +407,17 @@ def test_node_that_missed_a_flush_resurrects_no_keys(cluster: Cluster) -> None:
     assert not any(node.stored(b"key:3") for node in cluster.nodes)
 
 
-def test_replicated_write_without_a_view_is_rejected(whole: Cluster) -> None:
+def test_replicated_write_without_a_view_is_rejected(whole: QuorumGroup) -> None:
     one: QuorumNode = whole.nodes[0]
-    one.applier.refuses_quorum = True
+    applier = one.parts.data.sharding.applier
     message = ReplicateData(1, 0, STORE, b"other", b"v")
     stamp = one.part.store.next_stamp()
-    assert one.applier.apply(message, Extension(stamp=stamp), one.now_ms(), member=True) == NOT_A_MEMBER
+    assert applier.apply(message, Extension(stamp=stamp), one.now_ms(), member=True) == NOT_A_MEMBER
     assert one.stored(b"other") is None
 
 
 @pytest.mark.parametrize(("slots", "digests"), [(b"\0\1\0\2", 1), (b"\0\1", 2), (b"\x40\0", 1), (b"\xff\xff", 1)])
-def test_invalid_slots_and_mismatched_digest_counts_are_rejected(whole: Cluster, slots: bytes, digests: int) -> None:
+def test_invalid_slots_and_mismatched_digest_counts_are_rejected(whole: QuorumGroup, slots: bytes, digests: int) -> None:
     one, other = whole.nodes[:2]
     message = QuorumCompare(one.quorum.version, STORE, (ComparedSlots(0, False, slots, bytes(8 * digests)),))
     refused = one.quorum.handle("compare", other.id, message)
@@ -425,7 +425,7 @@ def test_invalid_slots_and_mismatched_digest_counts_are_rejected(whole: Cluster,
     assert refused.error_code == ErrorCode.MALFORMED_MESSAGE
 
 
-def test_a_lease_is_renewed_in_time_and_ends_without_the_leader(cluster: Cluster) -> None:
+def test_a_lease_is_renewed_in_time_and_ends_without_the_leader(cluster: QuorumGroup) -> None:
     for _ in range(50):
         cluster.net.run(0.2)
         assert cluster.leased()
@@ -435,7 +435,7 @@ def test_a_lease_is_renewed_in_time_and_ends_without_the_leader(cluster: Cluster
     assert not follower.quorum.holds_lease()
 
 
-def test_request_is_answered_only_under_the_sender_ring_version(whole: Cluster) -> None:
+def test_request_is_answered_only_under_the_sender_ring_version(whole: QuorumGroup) -> None:
     one, other = whole.nodes[:2]
     version = one.quorum.version
 
@@ -462,7 +462,7 @@ def test_request_is_answered_only_under_the_sender_ring_version(whole: Cluster) 
     assert isinstance(answers[1], GenericError)
 
 
-def test_multi_key_command_is_replicated_atomically(cluster: Cluster) -> None:
+def test_multi_key_command_is_replicated_atomically(cluster: QuorumGroup) -> None:
     home = cluster.primary_of(b"{t}")
     told: list[tuple[int, dict[bytes, bytes]]] = []
     ask = home.part.primary.request
@@ -489,7 +489,7 @@ def test_multi_key_command_is_replicated_atomically(cluster: Cluster) -> None:
 
 
 def test_forwarded_commands_are_not_batched_while_a_slot_may_lack_a_majority(net: Network) -> None:
-    cluster = Cluster(net)
+    cluster = QuorumGroup(net)
     cluster.make(replicas=2)
     node = cluster.nodes[0]
     session = node.client().session

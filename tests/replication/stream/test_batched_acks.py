@@ -13,7 +13,8 @@ from hypercache.wire.messages import RecordsTaken, ReplicateResponse
 from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 
 @pytest.fixture
@@ -23,11 +24,11 @@ def pair(net: Network) -> ReplicaRing:
     return cluster
 
 
-def answers(node: Node) -> int:
+def answers(node: Replica) -> int:
     return node.metrics.meter(ReplicateResponse.TYPE).sent + node.metrics.meter(RecordsTaken.TYPE).sent
 
 
-def tell(node: Node, count: int) -> None:
+def tell(node: Replica, count: int) -> None:
     """Write ``count`` keys and replicate each in its own message."""
     for number in range(count):
         node.store().put(b"%d" % number, b"v")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import ensureDeferred
 
-from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
+from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS, HANDOVER_MAX_SECONDS
 from hypercache.net.peers import fast_path
 from hypercache.raft_stores.command_replay import Replayer
@@ -311,10 +311,8 @@ def test_a_replica_that_is_catching_up_is_not_in_sync_while_changes_arrive_singl
     assert pair.feed.fallbacks == 1
 
 
-def test_an_older_release_gets_single_changes(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    older = int(CAPABILITIES & ~Capability.UNITS)
-    monkeypatch.setattr("tests.cluster.network.NodeFacts", lambda *facts, **more: NodeFacts(*facts, **more, capabilities=older))
-    pair = Pair(net)
+def test_an_older_release_gets_single_changes(net: Network) -> None:
+    pair = Pair(net, announces={"capabilities": int(CAPABILITIES & ~Capability.UNITS)})
     pair.store().put(b"small", b"v")
     append(pair.store(), b"large")
     pair.quiet()

@@ -9,14 +9,15 @@ import pytest
 from hypercache.limits import FORWARD_RETRY_MAX_SECONDS, HANDOVER_MAX_SECONDS
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
-from tests.cluster.network import GivenRing
+from tests.cluster.nodes import GivenRing
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from tests.cluster.network import Network, Node
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Replica
 
 
 class Pair:
@@ -25,8 +26,8 @@ class Pair:
     def __init__(self, net: Network, *, level: bool = True) -> None:
         self.net = net
         self.ring = GivenRing(1)
-        self.old = net.node(1, ring=self.ring)
-        self.new = net.node(2, join=(self.old,), ring=self.ring)
+        self.old = net.replica(1, ring=self.ring)
+        self.new = net.replica(2, join=(self.old,), ring=self.ring)
         net.until(lambda: self.old.linked() and self.new.linked())
         self.both = (self.old, self.new)
         self.ring.become([self.old], live=self.both)
@@ -41,7 +42,7 @@ class Pair:
         assert catching_up.progress()[:2] == (0, SLOTS)
         self.net.until(lambda: catching_up.progress()[:2] == (SLOTS, SLOTS))
 
-    def pass_on(self, node: Node, *, again: bool = False, live: Collection[Node] = ()) -> None:
+    def pass_on(self, node: Replica, *, again: bool = False, live: Collection[Replica] = ()) -> None:
         """Show ``node`` a ring in which the second node is the primary."""
         self.ring.become([self.new], live=live or self.both, only=[node], again=again)
 
@@ -102,7 +103,7 @@ def test_changes_blocked_by_the_window_are_sent_before_a_slot_is_served(pair: Pa
 
 
 def test_replica_cannot_sync_from_a_primary_that_is_still_taking_over(pair: Pair) -> None:
-    net, third = pair.net, pair.net.node(3, join=(pair.old,), ring=pair.ring)
+    net, third = pair.net, pair.net.replica(3, join=(pair.old,), ring=pair.ring)
     net.until(lambda: len(third.linked()) == 2)
     everyone = (*pair.both, third)
     pair.ring.become([pair.old], live=everyone)

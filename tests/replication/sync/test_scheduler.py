@@ -12,7 +12,7 @@ from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_M
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.store import Store
-from tests.cluster.network import GivenRing
+from tests.cluster.nodes import GivenRing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -103,8 +103,8 @@ def test_failing_task_does_not_stop_others(loop: Loop) -> None:
 
 def test_records_per_iteration_are_limited_while_slots_move(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     ring = GivenRing(1)
-    old = net.node(1, ring=ring)
-    new = net.node(2, join=(old,), ring=ring)
+    old = net.replica(1, ring=ring)
+    new = net.replica(2, join=(old,), ring=ring)
     net.until(lambda: old.linked() and new.linked())
     ring.become([old], live=[old, new])
     for number in range(KEYS):

@@ -20,14 +20,15 @@ from tests.net.peers.secured.test_tampering import FORGED
 
 if TYPE_CHECKING:
     from hypercache.net.auth.credentials import NodeCredential
-    from tests.cluster.network import Node, Transport
+    from tests.cluster.network import Transport
+    from tests.cluster.nodes import Replica
 
 KEY = key("main", valid_from=EPOCH_SECONDS - 1000, valid_to=EPOCH_SECONDS + 1_000_000)
 
 
-def keyed(net: Network, number: int, *join: Node, own: NodeCredential | None = KEY) -> Node:
+def keyed(net: Network, number: int, *join: Replica, own: NodeCredential | None = KEY) -> Replica:
     """Return a node that signs with the key `own`, or an unauthenticated node if it is None."""
-    node = net.node(number, join=join)
+    node = net.replica(number, join=join)
     node.peers.layers = [SigningFactory(), CompressionFactory(Codec.ZSTD, threshold=100)]
     if own is not None:
         ring = Keyring([own])
@@ -78,11 +79,11 @@ class Tampering:
         return []
 
 
-def level(*nodes: Node) -> bool:
+def level(*nodes: Replica) -> bool:
     return all(node.is_in_sync() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
 
 
-def write_for(net: Network, nodes: list[Node], seconds: float, rng: random.Random) -> None:
+def write_for(net: Network, nodes: list[Replica], seconds: float, rng: random.Random) -> None:
     for number in range(round(seconds * 20)):
         node = rng.choice(nodes)
         store = node.store()
@@ -94,7 +95,7 @@ def write_for(net: Network, nodes: list[Node], seconds: float, rng: random.Rando
         net.run(0.05)
 
 
-def has_no_forgery(*nodes: Node) -> bool:
+def has_no_forgery(*nodes: Replica) -> bool:
     """Return whether every value is one that the test wrote to that key."""
     return all(
         value.startswith(name + b"=") and name.startswith(b"key") for node in nodes for name, (value, _) in node.contents().items()
