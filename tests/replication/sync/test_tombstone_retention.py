@@ -14,13 +14,13 @@ pytestmark = [pytest.mark.few_slots, pytest.mark.slow]
 @pytest.mark.parametrize("end", ["snapshot", "tombstone_ttl"])
 def test_a_tombstone_stays_until_the_next_snapshot_or_its_ttl(end: str) -> None:
     cluster = SimulatedCluster(3, "replication.tombstone_ttl=150")
-    host = cluster.world.hosts[2]
+    host, persistence = cluster.world.hosts[2], cluster.node(2).parts.data.persistence
 
     def tombstones() -> int:
         return sum(cluster.node(number).keyspace.stores["default"].tombstones for number in cluster.running())
 
     assert cluster.ask(1, "SET", "key", "value") == b"OK"
-    with patch.object(host.disk, "unsaved_since", return_value=int(host.wall() * 1000)) as unsaved_since:
+    with patch.object(persistence, "unsaved_since", return_value=int(host.wall() * 1000)) as unsaved_since:
         assert cluster.ask(1, "DEL", "key") == 1
         cluster.run(89.0)
         assert tombstones() == 3
