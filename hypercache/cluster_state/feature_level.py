@@ -63,6 +63,11 @@ def recorded_capabilities(announced: Announcement, level: int) -> int:
     return announced.capabilities & ~sum(bits for since, bits in _FEATURE_BITS.items() if announced.hold and since > allowed)
 
 
+def loses_features(recorded: int, reported: int) -> bool:
+    """Return whether a member's new bits lack one that gates features. Other bits come and go with its settings."""
+    return any(recorded & ~reported & bits for bits in _FEATURE_BITS.values())
+
+
 def level_refusal(level: int, required: int) -> str:
     """Return why a node of a level cannot be a member of a cluster of the ``required`` level; empty if it can."""
     if level >= required:

@@ -215,8 +215,11 @@ def test_a_link_to_an_older_node_is_closed_when_the_level_rises(net: Network) ->
     assert node.linked() == set()
 
 
-def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    (node,) = cluster(net, 1, announces={**OLD, "capabilities": SECOND_BITS})
+@pytest.mark.parametrize("dropped", [0, int(Capability.COMPRESSION)], ids=["same settings", "compression turned off"])
+def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(
+    net: Network, monkeypatch: pytest.MonkeyPatch, dropped: int
+) -> None:
+    (node,) = cluster(net, 1, announces={**OLD, "capabilities": SECOND_BITS | dropped})
     with monkeypatch.context() as older_leader:
         older_leader.setattr(
             "hypercache.cluster.nodes.admission.recorded_capabilities", lambda announced, _: announced.capabilities

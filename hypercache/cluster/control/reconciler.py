@@ -33,6 +33,7 @@ from hypercache.cluster_state.commands import (
     decode_outcome,
     proposal,
 )
+from hypercache.cluster_state.feature_level import loses_features
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
@@ -347,8 +348,8 @@ class Reconciler:
             return own
         members = state.members
         outdated = [each for each in (own.founder, *self._linked_members()) if _is_outdated(members.get(each.node_id), each)]
-        # Except for a member that loses bits: it holds the feature level, and an older leader has recorded all its bits.
-        return max(outdated, key=lambda each: bool(members[each.node_id].capabilities & ~each.capabilities), default=None)
+        # Except for a member that loses features: it holds the feature level, and an older leader has recorded all its bits.
+        return max(outdated, key=lambda each: loses_features(members[each.node_id].capabilities, each.capabilities), default=None)
 
     def _is_linked(self, node_id: int) -> bool:
         return node_id == self._group.raft.node_id or self._last_received(node_id) is not None
