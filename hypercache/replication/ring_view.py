@@ -54,6 +54,8 @@ class RingView:
         self.changed: Listeners[[View, View]] = Listeners()  # called with the old and the new `view`, after both views were updated
         # Called in the same way for `committed`, and before ``changed``.
         self.committed_changed: Listeners[[View, View]] = Listeners()
+        # Whether `committed` differs from the other nodes' view of the same version, because this node has restarted since.
+        self.is_provisional = False
         self._numbers = array("Q", bytes(8 * SLOTS))
         # Changes not yet reflected in `_numbers`, which is updated lazily because it is rarely read.
         self._unnumbered: list[tuple[View, View]] = []
@@ -117,12 +119,13 @@ class RingView:
         }
         self._tables = tables
         up = {member.node_id for member in state.members.values() if member.is_alive and member.extended}
-        live = {member.node_id for member in state.members.values() if member.may_be_primary}
+        live = stated = {member.node_id for member in state.members.values() if member.may_be_primary}
         if is_outdated:
             # The state describes an earlier boot of this node, whose records are gone. It may also be outdated: nodes that were
             # down or not in sync then may have served since, so this node must not appear to be the only one left.
             live = {member.node_id for member in state.members.values() if member.extended and not member.gone}
             live.discard(self.own_id)
+        self.is_provisional = any(map(state.in_ring, live ^ stated))
         syncing = up - live
         stores = self._store_views(placements, lambda _: (live, syncing), state.ring_version, before)
         after = View(

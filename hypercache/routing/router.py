@@ -160,7 +160,8 @@ class Router:
         """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring and the same suspects."""
         view, count = self._ring.view.of(store.name), self.count_of(store)
         acting = view.acting(count)
-        if self._quorum_of(store) is not None or acting == self._ring.committed.of(store.name).acting(count):
+        is_agreed = not self._ring.is_provisional and acting == self._ring.committed.of(store.name).acting(count)
+        if is_agreed or self._quorum_of(store) is not None:
             return view.version
         return view.version + (crc32(repr(acting).encode()) << _VERSION_BITS)
 

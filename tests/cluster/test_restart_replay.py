@@ -28,3 +28,19 @@ def test_a_restarted_founder_does_not_serve_from_the_ring_that_it_founded(shardi
     world.log.lagging.clear()
     cluster.wait(lambda: client.replies)
     assert client.replies == [11]
+
+
+@pytest.mark.parametrize("command", ["DBSIZE", "KEYS *"])
+def test_a_query_of_all_slots_waits_until_the_nodes_agree_on_a_restart(command):
+    cluster = Cluster(3)
+    cluster.fill()
+    cluster.run(0.1)
+    world, host = cluster.world, cluster.world.hosts[2]
+    host.die()
+    host.applied = world.log.last
+    # Until there is a leader, node 2 serves no slot, and the others take it for a primary.
+    world.log.depose()
+    host.start()
+    cluster.run(0.1)
+    reply = cluster.ask(1, *command.split())
+    assert (reply if command == "DBSIZE" else len(reply)) == 24
