@@ -5,17 +5,26 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
+from twisted.internet.defer import succeed
+
 from hypercache.changes import message_builder
+from hypercache.cluster.control.control_plane import ControlPlane
+from hypercache.cluster.control.features import FeatureGate
+from hypercache.cluster.fences.reply_fence import ReplyFence
+from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster_state import ring_actions
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.peer_feed import PeerFeed
+from hypercache.replication.stream.replicator import RingReplicator, _RingMember
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
+from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.replication.sync.repair import Repair
 from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.resp.commands.cluster import shard_queries
+from hypercache.roles.wiring.routing import RoutingWiring
 from hypercache.slots import SLOTS
 from hypercache.store import Store
 from hypercache.store.tombstones import Tombstones
@@ -123,3 +132,48 @@ def a_restarted_node_keeps_its_provisional_view() -> list[Any]:
             real(self, state)
 
     return [patch.object(RingView, "applied", applied)]
+
+
+@mutant
+def a_busy_node_is_taken_for_dead() -> list[Any]:
+    return [patch.object(BusyConnections, "received", lambda self, link: None)]
+
+
+@mutant
+def a_forwarded_script_times_out() -> list[Any]:
+    return [patch.object(RoutingWiring, "_has_long_work", lambda self: False)]
+
+
+@mutant
+def a_replaced_primary_acknowledges_a_slow_command() -> list[Any]:
+    return [patch.object(ReplyFence, "is_in_doubt", lambda *given: False)]
+
+
+@mutant
+def a_replaced_primary_acknowledges_a_long_script() -> list[Any]:
+    return [patch.object(ReplyFence, "script_ended", lambda *given: None)]
+
+
+@mutant
+def a_large_transaction_is_replicated_change_by_change() -> list[Any]:
+    return [patch.object(_RingMember, "needs_whole_units", lambda *given: False)]
+
+
+@mutant
+def a_stop_does_not_wait_for_large_changes() -> list[Any]:
+    return [patch.object(RingReplicator, "has_bulk", lambda self: False)]
+
+
+@mutant
+def a_restart_forgets_the_failovers() -> list[Any]:
+    return [patch.object(RecordedFailovers, "records", {})]
+
+
+@mutant
+def a_stop_does_not_hand_the_slots_over() -> list[Any]:
+    return [patch.object(ControlPlane, "step_back", lambda self: succeed(False))]
+
+
+@mutant
+def feature_gates_ignore_a_new_level() -> list[Any]:
+    return [patch.object(FeatureGate, "update", lambda self, state: None)]

@@ -7,12 +7,19 @@ import sys
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
 from hypercache.testing.cluster import scenarios
 from hypercache.testing.cluster.simulation import simulate_cluster
 from hypercache.testing.sim.seeds import discard_logs
 
 from .cluster_mutants import MUTANTS
+
+
+def episode(work: str, fault: str) -> scenarios.ClusterScenarioMaker:
+    return lambda seed: replace(scenarios.long_work(seed), episodes=((work, fault),))
+
 
 RUNS: Final = 8
 FIRST_SEEDS: Final = {"a_new_primary_does_not_wait_for_the_old_one": 17}
@@ -38,6 +45,14 @@ SCENARIOS: Final = {
         "a_transaction_is_replicated_change_by_change",
         "stale_writes_are_merged_key_by_key",
     ),
+    scenarios.upgrades: ("a_stop_does_not_hand_the_slots_over", "feature_gates_ignore_a_new_level"),
+    episode("slow command", "none"): ("a_busy_node_is_taken_for_dead",),
+    episode("slow command", "partition"): ("a_replaced_primary_acknowledges_a_slow_command",),
+    episode("long script", "none"): ("a_forwarded_script_times_out",),
+    episode("long script", "partition"): ("a_replaced_primary_acknowledges_a_long_script",),
+    episode("large transaction", "stop"): ("a_stop_does_not_wait_for_large_changes",),
+    episode("large transaction", "kill"): ("a_large_transaction_is_replicated_change_by_change",),
+    episode("large transaction", "kill and restarts"): ("a_restart_forgets_the_failovers",),
 }
 
 

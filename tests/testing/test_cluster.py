@@ -30,6 +30,15 @@ QUICK = (
     "deletions_are_not_remembered",
     "shares_are_counted_by_different_rings",
     "clock_ignores_received_stamps",
+    "a_busy_node_is_taken_for_dead",
+    "a_forwarded_script_times_out",
+    "a_replaced_primary_acknowledges_a_slow_command",
+    "a_replaced_primary_acknowledges_a_long_script",
+    "a_large_transaction_is_replicated_change_by_change",
+    "a_stop_does_not_wait_for_large_changes",
+    "a_restart_forgets_the_failovers",
+    "a_stop_does_not_hand_the_slots_over",
+    "feature_gates_ignore_a_new_level",
 )
 """Mutants that are found within two runs."""
 
@@ -50,6 +59,12 @@ def test_invariants_hold_for_unsharded_stores(seed: int) -> None:
 @pytest.mark.parametrize("seed", [13, 27, 41])
 def test_invariants_hold_through_two_faults_at_a_time(seed: int) -> None:
     run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "40")
+
+
+@pytest.mark.deterministic
+@pytest.mark.parametrize(("seed", "seconds"), [(7, 25), (10, 250)], ids=["rolling upgrade", "long work"])
+def test_invariants_hold_through_graceful_stops(seed: int, seconds: int) -> None:
+    run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", str(seconds))
 
 
 @pytest.mark.deterministic

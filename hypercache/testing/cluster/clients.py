@@ -79,6 +79,8 @@ class ClusterLoad:
             world.clock.schedule(_REFUSED_SECONDS, lost, "no node runs")
             return
         host = world.random.choice(hosts)
+        node = host.node
+        assert node is not None
         began = world.clock.seconds()
         finished: list[bool] = []
 
@@ -94,14 +96,13 @@ class ClusterLoad:
                 on_reply(reply)
                 return
             world.trace(f"{b' '.join(command)!r} at {host.number}: {reason}")
-            if self._scenario.must_succeed and not host.left and host.number not in world.leaving:
+            if self._scenario.must_succeed and not node.is_stopping and host.number not in world.leaving:
                 self._violation(
                     f"{b' '.join(command)!r} at node {host.number} after {world.clock.seconds() - began:.3f} s: {reason}"
                 )
             lost(reason)
 
-        assert host.node is not None
-        connection = host.node.client(end)
+        connection = node.client(end)
         host.call_soon(connection.ask, *command)
         world.clock.schedule(_TIMEOUT_SECONDS, end, None, "no reply")
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout", "storm")
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
-    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch", "double"),
+    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch", "double", "upgrade"),
     *QUORUM_FAULT_KINDS,
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
@@ -56,6 +56,7 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     slow: float = 0.0  # network latency rises for a while
     switch: float = 0.0  # the store is unsharded, sharded, or gets another anchor slot
     double: float = 0.0  # a node is killed, and stays down until the others have recovered from a second fault
+    upgrade: float = 0.0  # a node stops gracefully, and starts again without ``cluster.max_feature_level``
     stall: float = 0.0  # one kind of quorum request from a node is delayed
     depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
     blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
@@ -113,6 +114,7 @@ class ClusterNemesis:
         members = world.log.state.members
         return all(
             members[number].may_be_primary
+            and not host.is_stopping
             and members[number].boot == host.identity.boot
             and all(world.log.reaches(number, other) for other in world.hosts)
             for number, host in world.hosts.items()
@@ -129,6 +131,12 @@ class ClusterNemesis:
         if victim is not None:
             self._kill(victim)
             self._scheduler.after(self._random.choice((0.05, self._duration())), self._restart, victim)
+
+    def _upgrade(self) -> None:
+        victim = self._victim()
+        if victim is not None:
+            victim.is_upgraded = True
+            self._stop_and_start(victim, self._random.choice((0.05, 1.0)))
 
     def _doom(self) -> None:
         victim = self._victim()

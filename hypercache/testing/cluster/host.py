@@ -72,6 +72,7 @@ class Host:
         self.is_asleep = False  # whether it is paused
         self.is_blocked = False  # whether that is because of a slow command
         self.applied = 0  # the last log entry on its disk; 0 for none
+        self.is_upgraded = False  # whether its node starts without ``cluster.max_feature_level``
         self.left = False  # whether its node was permanently removed from the cluster
         self._world = world
         self._waiting: list[tuple[int, Callable[..., None], tuple[Any, ...]]] = []
@@ -86,6 +87,11 @@ class Host:
     def is_running(self) -> bool:
         """Whether its node is up and not paused."""
         return self.node is not None and not self.is_asleep
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether its node is shutting down gracefully."""
+        return self.node is not None and self.node.is_stopping
 
     def wall(self) -> float:
         """Return its wall clock time in Unix seconds."""
@@ -105,7 +111,7 @@ class Host:
 
     def stop(self, *, durable: bool = True) -> None:
         """Begin a graceful shutdown, as with SIGTERM. The host is `alive` until that has ended."""
-        if self.node is not None and self.node.parts.services.running:
+        if self.node is not None and not self.is_stopping:
             self.node.stop().addCallback(lambda _: self.call_soon(partial(self.die, durable=durable)))
 
     def die(self, *, durable: bool = False) -> None:

@@ -39,7 +39,7 @@ class SimulatedNode:
         self.cluster_port, self.routing = parts.cluster.port, parts.cluster.routing
         self.control = cast("SimulatedControl", parts.cluster.consensus.control)
         self.server = parts.server.clients.server
-        self.has_ended = False
+        self.is_stopping = self.has_ended = False
         self._world = world
         quorum: Any = self.sharding.quorum
         self._handle, quorum.handle = quorum.handle, self._handle_with_faults
@@ -54,6 +54,7 @@ class SimulatedNode:
 
     def stop(self) -> Deferred[None]:
         """Shut down gracefully."""
+        self.is_stopping = True
         return self.parts.services.stopService().addErrback(self._world.fail)
 
     def report_busy(self, member: int) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, ClusterFaults
 
@@ -33,6 +34,8 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     flushes: float = 0.0  # probability that a write is a FLUSHALL
     counts: bool = True  # whether a client periodically runs DBSIZE and SCAN
     transfers: bool = False  # whether the workload is `hypercache.testing.cluster.transfers` instead
+    long_work: bool = False  # whether the workload and the faults are those of `hypercache.testing.cluster.long_work`
+    episodes: tuple[tuple[str, str], ...] = ()  # its pairs of work and fault; by default they are random
     quorum_replicas: int = 0  # if not 0, the workload is `hypercache.testing.cluster.quorum_load` on so many replicas
     script: Callable[[Director], None] | None = None  # runs instead of the random faults; the clocks start without errors
     sync_seconds: float = 0.0  # maximum duration of a disk sync, which quorum stores wait for
@@ -45,8 +48,11 @@ ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
 
 def cluster_scenario_of(seed: int) -> ClusterScenario:
     """Return the scenario for a seed."""
-    last = double_faults if seed // 7 % 2 else transfers
-    return (moves, deaths, partitions, hurries, mixed, switches, last)[seed % 7](seed)
+    makers = (
+        *(moves, deaths, partitions, hurries, mixed, switches, transfers),
+        *(upgrades, deaths, partitions, long_work, mixed, switches, double_faults),
+    )
+    return makers[seed % len(makers)](seed)
 
 
 def moves(seed: int) -> ClusterScenario:
@@ -123,6 +129,24 @@ def double_faults(seed: int) -> ClusterScenario:
     return msgspec.structs.replace(transfers(seed), faults=only(every=0.5, double=1.0, slow=1.0, durable=1.0))
 
 
+def upgrades(seed: int) -> ClusterScenario:
+    """One node at a time stops gracefully, and starts at the latest feature level. Only its own clients notice."""
+    rng = random.Random(seed)
+    return ClusterScenario(
+        weights=(128, 128, 128),
+        faults=only(every=0.5, upgrade=3.0, singly=True, durable=rng.choice((0.0, 1.0))),
+        strict=True,
+        must_succeed=True,
+        settings=("resp.databases=1", f"cluster.max_feature_level={FEATURE_LEVEL - 1}"),
+    )
+
+
+def long_work(seed: int) -> ClusterScenario:
+    """Slow commands, long scripts and large transactions, whose primary is cut off, stopped or killed."""
+    settings = ("resp.databases=1", "resp.debug_command=yes", f"replication.repair_interval={random.Random(seed).choice((2, 8))}")
+    return ClusterScenario(weights=(128, 128, 128), faults=only(), settings=settings, long_work=True)
+
+
 def deaths(seed: int) -> ClusterScenario:
     """Nodes are killed, with or without their records, and some stay down for a long time."""
     rng = random.Random(seed)
@@ -189,7 +213,7 @@ def mixed(seed: int) -> ClusterScenario:
     rng = random.Random(seed)
     skew = rng.choice((0.0, 10.0))
     # An unsharded store discards the unreplicated writes of a replaced primary, which the final check would take for a loss.
-    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double", *QUORUM_FAULT_KINDS)]
+    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double", "upgrade", *QUORUM_FAULT_KINDS)]
     weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
     faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)
     return ClusterScenario(

@@ -10,10 +10,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.cluster.control.features import FEATURES
+from hypercache.cluster_state.feature_level import cluster_level
 from hypercache.cluster_state.state import MemberState
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import ClusterNemesis
+from hypercache.testing.cluster.long_work import LongWork
 from hypercache.testing.cluster.observed_data import ObservedData, Version, store_of
 from hypercache.testing.cluster.quorum_load import QuorumLoad
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
@@ -67,11 +71,13 @@ class _Run:
             host.disk.sync_seconds = scenario.sync_seconds
             if scenario.drift:
                 host.rate += world.random.uniform(-1, 1) * scenario.drift
-        self._script = scenario.script
-        self.load: ClusterLoad | TransferLoad | QuorumLoad
+        self._script, self._episodes = scenario.script, scenario.episodes
+        self.load: ClusterLoad | TransferLoad | QuorumLoad | LongWork
         keys: list[bytes] = []
         if scenario.quorum_replicas:
             self.load = QuorumLoad(world, scenario)
+        elif scenario.long_work:
+            self.load = LongWork(world)
         elif scenario.transfers:
             self.load = TransferLoad(world, scenario, self._record_violation)
             keys = list(ACCOUNTS)
@@ -89,6 +95,9 @@ class _Run:
         # Let all nodes connect and see each other in sync.
         world.clock.advance(_POLL_INTERVAL_SECONDS)
         load = self.load
+        if isinstance(load, LongWork):
+            load.play(seconds, self._episodes)
+            return
         load.start()
         if isinstance(load, QuorumLoad):
             self._play_quorum(load, seconds)
@@ -99,10 +108,11 @@ class _Run:
         self._nemesis.start()
         self._advance(seconds)
         self._nemesis.stop()
-        self.load.stop()
+        load.stop()
         # Rebalancing may continue, so the convergence time counts from its end.
         self._wait(self._is_settled, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
+        self._wait(self._has_right_level, QUIET_SECONDS, "the feature level is wrong")
         if isinstance(load, ClusterLoad):
             self._check_observed_versions()
         self._check_final_reads(load)
@@ -168,10 +178,21 @@ class _Run:
             if bool(member.vnodes) is not state.in_ring(node_id):
                 return f"node {node_id} weighs {member.vnodes}, and {'has' if state.in_ring(node_id) else 'lacks'} slots"
         for host in world.hosts.values():
-            if not host.left and (host.node is None or not host.node.parts.services.running):
+            if not host.left and (host.is_stopping or not host.alive):
                 return f"node {host.number} is restarting"
             if host.node is not None and host.node.control.applied != world.log.last:
                 return f"node {host.number} has not applied the whole log"
+        return ""
+
+    def _has_right_level(self) -> str:
+        """Describe a node whose feature level or feature gates differ from what all members support, or return an empty string."""
+        nodes = [host.node for host in self.world.hosts.values() if host.node is not None and not host.left]
+        level = min(node.env.settings.cluster.max_feature_level or FEATURE_LEVEL for node in nodes)
+        gated = {name for name, feature in FEATURES.items() if feature.level > level}
+        for node in nodes:
+            found = cluster_level(node.control.state), set(node.server.unsupported)
+            if found != (level, gated):
+                return f"{node.env.name} has {found}, not {level, gated}"
         return ""
 
     def _is_in_sync(self) -> str:

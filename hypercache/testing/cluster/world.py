@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Sequence
 
-import msgspec
+from msgspec.structs import replace
 from twisted.python.failure import Failure
 
 from hypercache.cluster.nodes.members import CAPABILITIES
@@ -79,10 +79,14 @@ class World:
 
     def settings_of(self, host: Host) -> Settings:
         """Return a node's settings. A joining node gets the others' addresses."""
-        if host.number in self.founders:
-            return self.settings
-        others = tuple(each.address for each in self.hosts.values() if each is not host and not each.left)
-        return msgspec.structs.replace(self.settings, cluster=msgspec.structs.replace(self.settings.cluster, join=others))
+        cluster = self.settings.cluster
+        if host.is_upgraded:
+            cluster = replace(cluster, max_feature_level=0)
+        if host.number not in self.founders:
+            cluster = replace(
+                cluster, join=tuple(each.address for each in self.hosts.values() if each is not host and not each.left)
+            )
+        return replace(self.settings, cluster=cluster)
 
     def table(self) -> SlotTable:
         """Return the slot table of the default store in the latest committed state."""
