@@ -18,6 +18,7 @@ from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.replicator import RingReplicator, _RingMember
+from hypercache.replication.stream.request_writer import RequestWriter
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.recorded_failovers import RecordedFailovers
@@ -72,7 +73,9 @@ def offline_members_miss_flushes() -> list[Any]:
 
 @mutant
 def a_deadline_counts_from_the_arrival() -> list[Any]:
-    return [patch.object(message_builder, "ttl_of", lambda deadline, stamp: 0 if not deadline else 1_000_000_000)]
+    # Only large records are sent with a TTL instead of a deadline, and the workload has none.
+    singly = patch.object(RequestWriter, "batches_fit", False)
+    return [singly, patch.object(message_builder, "ttl_of", lambda deadline, stamp: 0 if not deadline else 1_000_000_000)]
 
 
 @mutant

@@ -11,34 +11,37 @@ from msgspec.structs import replace
 
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
 from hypercache.testing.cluster import scenarios
+from hypercache.testing.cluster.scenarios import only
 from hypercache.testing.cluster.simulation import simulate_cluster
 from hypercache.testing.sim.seeds import discard_logs
 
 from .cluster_mutants import MUTANTS
 
 
+def variant(make: scenarios.ClusterScenarioMaker, *settings: str, **fields: object) -> scenarios.ClusterScenarioMaker:
+    """Fix the parameters that a mutant needs, so that most seeds find it, and not only those of one schedule."""
+    return lambda seed: replace(make(seed), settings=(*make(seed).settings, *settings), **fields)
+
+
 def episode(work: str, fault: str) -> scenarios.ClusterScenarioMaker:
-    return lambda seed: replace(scenarios.long_work(seed), episodes=((work, fault),))
+    return variant(scenarios.long_work, episodes=((work, fault),) * 3)
 
 
-RUNS: Final = 8
-FIRST_SEEDS: Final = {"a_new_primary_does_not_wait_for_the_old_one": 17}
-"""Where the search starts, for mutants that only about one seed in six reveals."""
+RUNS: Final = 16
+SLOW_MOVES: Final = only(every=0.3, weigh=3.0, drain=1.0, slow=4.0)
 SCENARIOS: Final = {
-    scenarios.moves: (
-        "clock_ignores_received_stamps",
-        "deletions_are_not_remembered",
-        "dropped_slots_keep_their_records",
-        "offline_members_miss_flushes",
-        "a_deadline_counts_from_the_arrival",
-    ),
-    scenarios.hurries: (
+    scenarios.moves: ("clock_ignores_received_stamps", "deletions_are_not_remembered", "dropped_slots_keep_their_records"),
+    variant(scenarios.deaths, faults=only(crash=1.0, singly=True, durable=1.0), flushes=0.05): ("offline_members_miss_flushes",),
+    variant(scenarios.moves, ttl=0.8): ("a_deadline_counts_from_the_arrival",),
+    scenarios.hurries: ("shares_are_counted_by_different_rings",),
+    variant(scenarios.hurries, "replication.replicas=2", "replication.window=1", faults=SLOW_MOVES, keys=1, clients=12): (
         "a_new_primary_does_not_wait_for_the_old_one",
-        "a_plan_ends_before_its_nodes_have_their_slots",
-        "shares_are_counted_by_different_rings",
     ),
-    scenarios.deaths: ("a_returned_node_is_primary_before_it_is_in_sync",),
-    scenarios.partitions: ("missed_changes_are_never_repaired",),
+    variant(scenarios.hurries, "replication.replicas=1", faults=SLOW_MOVES): ("a_plan_ends_before_its_nodes_have_their_slots",),
+    variant(scenarios.deaths, faults=only(every=0.5, crash=1.0, slow=2.0, singly=True, durable=0.0), reads=0.9, think=0.03): (
+        "a_returned_node_is_primary_before_it_is_in_sync",
+    ),
+    variant(scenarios.partitions, faults=only(every=0.3, reset=2.0, slow=1.0), keys=50): ("missed_changes_are_never_repaired",),
     scenarios.double_faults: ("a_restarted_node_keeps_its_provisional_view",),
     scenarios.transfers: (
         "an_unsharded_store_is_served_slot_by_slot",
@@ -62,12 +65,12 @@ def main() -> None:
     found = {}
     for name in sys.argv[1:]:
         make = chosen[name]
-        found[name] = MUTANTS.runs_until_found(name, RUNS, partial(_run, make, FIRST_SEEDS.get(name, 0)))
+        found[name] = MUTANTS.runs_until_found(name, RUNS, partial(_run, make))
     sys.stdout.write(json.dumps(found))
 
 
-def _run(make: scenarios.ClusterScenarioMaker, first_seed: int, run: int) -> None:
-    simulate_cluster(first_seed + run, scenario=make(first_seed + run))
+def _run(make: scenarios.ClusterScenarioMaker, seed: int) -> None:
+    simulate_cluster(seed, scenario=make(seed))
 
 
 if __name__ == "__main__":

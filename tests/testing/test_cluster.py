@@ -23,24 +23,6 @@ from .subprocesses import run_module
 
 SEEDS = 2
 SEEDS_LONG = 5_000
-QUICK = (
-    "a_transaction_is_replicated_change_by_change",
-    "an_unsharded_store_is_served_slot_by_slot",
-    "a_new_primary_does_not_wait_for_the_old_one",
-    "deletions_are_not_remembered",
-    "shares_are_counted_by_different_rings",
-    "clock_ignores_received_stamps",
-    "a_busy_node_is_taken_for_dead",
-    "a_forwarded_script_times_out",
-    "a_replaced_primary_acknowledges_a_slow_command",
-    "a_replaced_primary_acknowledges_a_long_script",
-    "a_large_transaction_is_replicated_change_by_change",
-    "a_stop_does_not_wait_for_large_changes",
-    "a_restart_forgets_the_failovers",
-    "a_stop_does_not_hand_the_slots_over",
-    "feature_gates_ignore_a_new_level",
-)
-"""Mutants that are found within two runs."""
 
 
 @pytest.mark.slow
@@ -79,20 +61,10 @@ def test_runs_are_equal_in_every_process() -> None:
     assert run_module(*arguments, hash_seed="1") == run_module(*arguments, hash_seed="2")
 
 
-def find(*names: str) -> None:
-    found = json.loads(run_module("tests.testing.cluster_runs", *names))
-    assert [name for name in names if not found[name]] == []
-
-
 @pytest.mark.deterministic
-def test_quick_mutants_are_found() -> None:
-    find(*QUICK)
-
-
-@pytest.mark.deterministic
-@pytest.mark.long
-def test_remaining_mutants_are_found() -> None:
-    find(*(name for name in MUTANTS if name not in QUICK))
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_is_found(name: str) -> None:
+    assert json.loads(run_module("tests.testing.cluster_runs", name))[name]
 
 
 def test_every_kind_of_fault_has_a_weight() -> None:
@@ -172,7 +144,7 @@ def test_sole_ring_member_keeps_tombstones_while_others_may_have_copies() -> Non
 
 def test_node_that_returns_after_being_out_resurrects_no_deleted_key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 4000)
-    monkeypatch.setattr("hypercache.roles.wiring.sharding.TOMBSTONE_SETTLE_SECONDS", 4.0)
+    monkeypatch.setattr("hypercache.replication.sync.deletion_horizon.TOMBSTONE_SETTLE_SECONDS", 4.0)
     cluster = SimulatedCluster(3, "replication.repair_interval=3", "replication.replicas=2", "raft.out_after=4")
     world, keys = cluster.world, [b"key:%d" % number for number in range(12)]
     assert cluster.ask_and_run(1, b"MSET", *[part for key in keys for part in (key, b"old")]) == b"OK"

@@ -136,7 +136,7 @@ class ClusterNemesis:
         victim = self._victim()
         if victim is not None:
             victim.is_upgraded = True
-            self._stop_and_start(victim, self._random.choice((0.05, 1.0)))
+            self._stop_and_start(victim, self._random.choice((0.05, 0.05, 3.0)))
 
     def _doom(self) -> None:
         victim = self._victim()

@@ -23,8 +23,8 @@ WORK: Final = ("slow command", "long script", "large transaction")
 FAULTS: Final = ("none", "partition", "stop", "kill", "kill and restarts")
 """What happens to the primary: a partition during the work, or else its end after the reply. Its successors may restart too."""
 
-_KEYS: Final = tuple(b"part:%d" % number for number in range(20))
-_LARGE_BYTES: Final = UNIT_MAX_BYTES // (len(_KEYS) - 2)
+_KEYS: Final = tuple(b"part:%d" % number for number in range(72))
+_LARGE_BYTES: Final = UNIT_MAX_BYTES // 64
 _SECONDS: Final = (6.0, 9.0)
 """How long the work takes: longer than a failover and ``cluster.forward_timeout``, shorter than ``cluster.busy_timeout``."""
 

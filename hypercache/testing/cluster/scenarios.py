@@ -137,7 +137,7 @@ def upgrades(seed: int) -> ClusterScenario:
         faults=only(every=0.5, upgrade=3.0, singly=True, durable=rng.choice((0.0, 1.0))),
         strict=True,
         must_succeed=True,
-        settings=("resp.databases=1", f"cluster.max_feature_level={FEATURE_LEVEL - 1}"),
+        settings=("resp.databases=1", "cluster.forward_timeout=2", f"cluster.max_feature_level={FEATURE_LEVEL - 1}"),
     )
 
 
