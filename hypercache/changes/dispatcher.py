@@ -69,8 +69,6 @@ class Changes:
 
     Attributes:
         active: whether journaling is on.
-        awaited: returns True if a sink needs its `Sink.on_iteration_end` call even without changes.
-            `schedule_dispatch` always causes one.
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
@@ -90,20 +88,24 @@ class Changes:
         self.active = False
         # Set while a command's changes are dispatched: the link to the node that invalidates these keys for its own clients.
         self.invalidated_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
-        self.awaited: Callable[[], object] = _never
+        self._awaited: Callable[[], object] = _never
         self.script_suspended: Callable[[], bool] = _never
         self.plans: dict[Any, Any] = {}
 
-    def add(self, sink: Sink, *, received: bool = True, invalidated: bool = False) -> None:
+    def add(
+        self, sink: Sink, *, received: bool = True, invalidated: bool = False, awaited: Callable[[], object] | None = None
+    ) -> None:
         """Report all future changes to a sink.
 
         Args:
             sink: the sink. Adding it again can only extend its subscriptions.
             received: also report changes from other nodes. Journaling them has a small cost per record.
             invalidated: also report expired keys and changes by Raft log entries, at a similar cost.
+            awaited: returns True if the sink needs its `Sink.on_iteration_end` call even without changes. For one sink only.
         """
         # Earlier changes must not reach the new sink.
         self.drain()
+        self._awaited = awaited or self._awaited
         for sinks, wanted in ((self._sinks, True), (self._received_sinks, received), (self._invalidation_sinks, invalidated)):
             if wanted and sink not in sinks:
                 sinks.append(sink)
@@ -144,7 +146,7 @@ class Changes:
         if (
             self.active
             and not self._scheduled
-            and (self._reported or self._invalidation_sinks or self.awaited() or self._has_changed())
+            and (self._reported or self._invalidation_sinks or self._awaited() or self._has_changed())
         ):
             self.schedule_dispatch()
 

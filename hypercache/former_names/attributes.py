@@ -9,6 +9,7 @@ ATTRIBUTES: Final = {
     "changes.apply": {"Applier": {"open_run": "open_batch"}},
     "changes.dispatcher": {
         "Changes": {
+            "awaited": "_awaited",
             "halfway": "script_suspended",
             "is_left_to": "is_sole_reader",
             "look": "dispatch_if_changed",
@@ -267,7 +268,9 @@ ATTRIBUTES: Final = {
     "replication.sync.handover_source": {"HandoverSource": {"answer": "respond"}},
     "replication.sync.job": {"SyncJob": {"give_up": "abort"}},
     "replication.sync.pulls": {"Pulls": {"under_way": "in_flight"}},
-    "replication.sync.repair": {"Repair": {"heard_until": "deletions_seen_until", "mended": "repaired"}},
+    "replication.sync.repair": {
+        "Repair": {"deletions_seen_until": "_deletions.seen_until", "heard_until": "_deletions.seen_until", "mended": "repaired"}
+    },
     "replication.tracking": {"TrackingSink": {"lapsed": "invalidated", "turned": "on_iteration_end"}},
     "resp.acl.account": {"Account": {"rights": "permissions"}},
     "resp.acl.catalogue": {"Catalogue": {"fault_of": "rule_error"}},

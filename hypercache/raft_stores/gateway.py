@@ -116,7 +116,7 @@ class Gateway:
         self._counts: dict[int, int] = {}
         self._evicting: set[int] = set()
         self.contention = Contention(clock)
-        stores.batch_applied = self.contention.batch_applied
+        stores.batch_applied.subscribe(self.contention.batch_applied)
         self._reservations = Reservations(clock)
         stores.reservation_applied.subscribe(self._reservations.applied)
         stores.open(lambda number: _StoreLog(self, number))

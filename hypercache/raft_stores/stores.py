@@ -83,7 +83,7 @@ class RaftStores:
         self.events = events
         self.touched = touched  # called when entries may have changed keys that clients have read here
         # Called for each batch of commands with the store's number, the batch's keys, its proposer, and whether its marks held.
-        self.batch_applied: Callable[[int, list[bytes], int, bool], None] = lambda *_: None
+        self.batch_applied: Listeners[[int, list[bytes], int, bool]] = Listeners()
         self.reservation_applied: Listeners[[list[bytes]]] = Listeners()  # called with each command for store 0
         self._by_number: dict[int, Store] = {}
         self._importing = False

@@ -102,13 +102,20 @@ class Replication:
         )
         if ring is None:
             self.replicator.met.subscribe(full_mesh.met)
-        self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
         self.inbound = InboundStreams()
-        self.replicator.unlinked.append(self.inbound.link_lost)
+        self.replicator.unlinked.subscribe(self.inbound.link_lost)
         # It must see each ring change before the handovers do.
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
         self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
-        self.anti_entropy.holds_back = self.recorded_failovers.holds_back
+        self.anti_entropy = AntiEntropy(
+            keyspace,
+            self.replicator,
+            clock=clock,
+            wall=wall,
+            rate=settings.rebalance_rate,
+            awaited=self._awaited,
+            holds_back=self.recorded_failovers.holds_back,
+        )
         self.groups = SyncGroups(
             self.replicator.ring, self.anti_entropy, self.failover, clock=clock, has_failed=self.recorded_failovers.has_failed
         )
@@ -118,13 +125,17 @@ class Replication:
             self.failover,
             self.recorded_failovers,
             self.inbound,
-            awaited=self.anti_entropy.awaited,
+            awaited=self._awaited,
             is_skewed=lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms),
             merges_partitions=merges_partitions,
         )
         _, self.catching_up, self.handover = self.groups.sharded
         self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
-        self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval)
+        self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
+
+    def _awaited(self, store: str) -> int:
+        """Return the slots of a store that wait for their handover, as a bit set."""
+        return int.from_bytes(self.groups.of(store).handover.waiting or b"")
 
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers for replication messages from peers."""

@@ -19,7 +19,7 @@ from hypercache.roles.process.readiness import ReadinessWait
 from hypercache.roles.settings.reload import apply_settings
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from hypercache.admin.http import AdminResource
     from hypercache.config import Settings
@@ -52,13 +52,14 @@ class Role(Service):
         self.ports = context.ports
         self.identity = context.identity
         self.on_removed: Listeners[[]] = Listeners()  # called after removal from the cluster; the owner must stop the role
-        self.on_failure: Callable[[], object] = self._request_stop  # called when its event loop has failed and its ports are closed
+        # Called when its event loop has failed and its ports are closed. Without a subscriber, `on_removed` is called instead.
+        self.on_failure: Listeners[[]] = Listeners()
 
     def startService(self) -> None:
         """Start the role."""
         super().startService()
         if isinstance(self._reactor, EpollReactor):
-            self._reactor.on_failure.subscribe(lambda: self._reactor.callLater(0, self.on_failure))
+            self._reactor.on_failure.subscribe(lambda: self._reactor.callLater(0, self.on_failure or self.on_removed))
         self.admin.waits_for = "the rest of its start"
         self._readiness = ReadinessWait(self.admin.not_ready_reason, self._ready_timeout, self._reactor)
         self.ready = self._readiness.done.addCallback(lambda _: self._log_ready())

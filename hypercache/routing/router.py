@@ -60,6 +60,8 @@ if TYPE_CHECKING:
     class Ring(Protocol):
         """Provides the slot assignment. Implemented by `hypercache.replication.ring_view.RingView`."""
 
+        is_provisional: bool  # whether `committed` differs from the other nodes' view of the same version
+
         @property
         def view(self) -> View:
             """The current ring."""

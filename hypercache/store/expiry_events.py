@@ -28,19 +28,23 @@ _SWEEP_COUNT: Final = 512
 class ExpiryEvents:
     """The events of one store that no primary is known to have published. Its methods take that store.
 
-    ``is_enabled`` returns whether these events are on, and all members replicate them.
+    ``is_enabled`` says whether all members replicate these events.
     """
 
     __slots__ = ("_due", "is_enabled")
 
     def __init__(self) -> None:
-        self.is_enabled: Callable[[], bool] = bool
+        self.is_enabled = False
         self._due: deque[tuple[bytes, int]] = deque()  # the keys and stamps that this node has taken over
 
     def is_shared(self, store: Store) -> bool:
         """Return True if the events of a store are handed over between its replicas."""
         has_replicas = store.dirty is not None and not store.alone and store._log is None and store._expires_alone
-        return has_replicas and store._events is not None and store._histories is None and self.is_enabled()
+        if not (has_replicas and self.is_enabled and store._histories is None):
+            return False
+        # A plug-in's listener may have only `Events.happened`.
+        publishes = getattr(store._events, "is_enabled", None)
+        return publishes is not None and bool(publishes("x"))
 
     def expired(self, store: Store, key: bytes, stamp: int) -> None:
         """Handle a record of a shared store that has just expired."""

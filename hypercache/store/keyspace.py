@@ -77,7 +77,7 @@ class Keyspace:
         self.now_ms = 0  # the time of the current batch
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Callable[[], None] = lambda: None
-        self.shares_expiry_events: Callable[[], bool] = bool  # the `ExpiryEvents.is_enabled` of all stores
+        self._shares_expiry_events = False
         self.peak_bytes = 0  # highest memory use that `used_bytes` has measured
         self._origin = origin
         self._rng = rng
@@ -127,7 +127,7 @@ class Keyspace:
             store.owned = self._owned_of(store)
         store.log = self._loading
         store.events = self._events
-        store.expiry_events.is_enabled = lambda: self.shares_expiry_events()
+        store.expiry_events.is_enabled = self._shares_expiry_events
         if self._loading is None:
             store.advance(self.now_ms)
         self._start_journal(store)
@@ -355,6 +355,12 @@ class Keyspace:
         self._importing = importing
         for store in self.kept():
             store.importing = importing
+
+    def share_expiry_events(self, *, shared: bool) -> None:
+        """Set whether all members replicate their ``expired`` events (`ExpiryEvents.is_enabled`)."""
+        self._shares_expiry_events = shared
+        for store in self.kept():
+            store.expiry_events.is_enabled = shared
 
     def advance(self, now_ms: int) -> None:
         """Set the current time, in Unix milliseconds."""

@@ -70,7 +70,6 @@ class BusyConnections:
         links: returns the links to the members.
 
     Attributes:
-        is_working: returns whether this node has long work that other nodes may be waiting for.
         on_busy: called with the id of a member that reports to be busy.
     """
 
@@ -78,7 +77,6 @@ class BusyConnections:
     requires_auth = True
 
     def __init__(self, *, clock: IReactorTime, timeout: float, links: Callable[[], list[PeerLink]]) -> None:
-        self.is_working: Callable[[], bool] = bool
         self.on_busy: Listeners[[int]] = Listeners()
         self._clock = clock
         self._timeout = timeout
@@ -145,7 +143,11 @@ class BusyConnections:
         if self._sender is not None:
             self.refill()
             self._sender.arm((REST_TICK_SECONDS if self._idle_detector.is_on else EXPIRY_TICK_SECONDS) + BUSY_INTERVAL_SECONDS)
-        if self._reports and now >= self._reported_at + BUSY_INTERVAL_SECONDS and self.is_working():
+
+    def report_work(self) -> None:
+        """Tell the members on their links that this node has long work that they may be waiting for. Call it while that lasts."""
+        now = self._clock.seconds()
+        if self._reports and now >= self._reported_at + BUSY_INTERVAL_SECONDS:
             self._reported_at = now
             for link in filter(_knows_busy, self._links()):
                 link.send(Busy())

@@ -73,6 +73,13 @@ class Ring(Protocol):
         ...
 
 
+class Resync(Protocol):
+    """A running sync with a member (`hypercache.replication.sync.job.SyncJob`)."""
+
+    def abort(self) -> None:
+        """End it early."""
+
+
 @implementer(IReplicator, IPushProducer)
 class RingReplicator(Sink):
     """Sends changes to the members that hold their slots. A base peer holds no slots and gets all changes.
@@ -93,7 +100,7 @@ class RingReplicator(Sink):
             restarted, so that only this node knows of the need.
         on_link_lost: called with a member's id when its link is lost.
         unlinked: further such callbacks.
-        is_resyncing: returns whether the sync that `on_sync_needed` has started with a member is still running.
+        resyncs: by member, the running jobs that the subscriber of `on_sync_needed` has started.
         remote_eviction: evicts on behalf of members that are out of memory.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
     """
@@ -117,7 +124,7 @@ class RingReplicator(Sink):
         self.on_sync_needed: Listeners[[int, bool]] = Listeners()
         self.on_link_lost: Listeners[[int]] = Listeners()
         self.unlinked: Listeners[[int]] = Listeners()
-        self.is_resyncing: Callable[[int], bool] = lambda _: False
+        self.resyncs: dict[int, set[Resync]] = {}
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock
@@ -163,6 +170,10 @@ class RingReplicator(Sink):
         peer = self._peers.get(node_id)
         return peer.link if peer is not None else None
 
+    def is_resyncing(self, node_id: int) -> bool:
+        """Return whether the sync that `on_sync_needed` has started with a member is still running."""
+        return node_id in self.resyncs
+
     def activate(self) -> None:
         """Start journaling changes and deletions.
 
@@ -171,8 +182,7 @@ class RingReplicator(Sink):
         """
         if not self._active:
             self._active = True
-            self.changes.add(self, received=False)
-            self.changes.awaited = self._has_work
+            self.changes.add(self, received=False, awaited=self._has_work)
             if self.tracer is not None:
                 self.tracer.replicates = True
 
@@ -227,8 +237,8 @@ class RingReplicator(Sink):
         self.remote_eviction.forget(peer.node_id)
         if not peer.feed.extended or peer.node_id not in self.ring.view.other_nodes():
             del self._peers[peer.node_id]
-        for callback in (self.on_link_lost, self.unlinked):
-            callback(peer.node_id)
+        self.on_link_lost(peer.node_id)
+        self.unlinked(peer.node_id)
         self._check_in_sync()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:

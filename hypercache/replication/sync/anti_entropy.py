@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.apply import Applier
-    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.replication.stream.replicator import Resync, RingReplicator
     from hypercache.ring import View
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
@@ -62,7 +62,15 @@ class AntiEntropy:
     """
 
     def __init__(
-        self, keyspace: Keyspace, replicator: RingReplicator, *, clock: IReactorTime, wall: Callable[[], float], rate: int
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        *,
+        clock: IReactorTime,
+        wall: Callable[[], float],
+        rate: int,
+        awaited: Callable[[str], int] = lambda store: 0,
+        holds_back: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self.keyspace = keyspace
         self.replicator = replicator
@@ -70,19 +78,18 @@ class AntiEntropy:
         self._wall = wall
         self.pace = RateLimit(rate, clock.seconds())
         self.slices = SliceScheduler(clock, self.pace)
-        self.awaited: Callable[[str], int] = _none
-        self.holds_back: Callable[[int], bool] = lambda _: False
+        self.awaited = awaited
+        self.holds_back = holds_back
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self._served: dict[int, int] = {}
         # The jobs that `meet` has started and that are still running, by member.
-        self._resyncing: dict[int, set[SyncJob]] = {}
+        self._resyncing = replicator.resyncs
         # Members that missed changes, with the ring at that time. After a ring change, this node may no longer sync all affected
         # slots.
         self._missed: dict[int, tuple[object, ...]] = {}
         replicator.on_sync_needed.subscribe(self.meet)
         replicator.on_link_lost.subscribe(self._abort_jobs)
-        replicator.is_resyncing = self._resyncing.__contains__
 
     # Starting syncs
 
@@ -133,7 +140,7 @@ class AntiEntropy:
             return
         if not known and not overflowed and node_id < view.own_id:
             return
-        jobs = {
+        jobs: set[Resync] = {
             self.sync(node_id, list(slots_in(slots)), self._resync_done, stores=names) for slots, names in self._shared(node_id)
         }
         if jobs:
@@ -362,11 +369,6 @@ class AntiEntropy:
     def _store(self, name: str) -> Store | None:
         store = self.keyspace.stores.get(name)
         return store if store is not None and is_synced(store) else None
-
-
-def _none(name: str) -> int:
-    """Default `AntiEntropy.awaited` callback: no slots."""
-    return 0
 
 
 def is_synced(store: Store) -> bool:

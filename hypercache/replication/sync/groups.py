@@ -99,7 +99,6 @@ class SyncGroups:
         ring.changed.subscribe(self._ring_changed)
         self.sharded = self._new_group(ring, None)
         failover.finished.append(self._failed_over)
-        anti_entropy.awaited = lambda name: int.from_bytes(self.of(name).handover.waiting or b"")
 
     def of(self, name: str) -> Group:
         """Return a store's group."""

@@ -15,6 +15,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.stamps import make_stamp
+from hypercache.cluster_state.state import ControlState
 from hypercache.errors import HyperCacheError
 from hypercache.limits import (
     ANTI_ENTROPY_DIGESTS_COUNT,
@@ -33,6 +34,7 @@ from hypercache.limits import (
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.sync.anti_entropy import is_synced, settle
+from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, numbered, slot_of, slots_in
 from hypercache.wire import Extension, More
@@ -63,25 +65,28 @@ class Repair:
 
     Args:
         interval: the duration of a round, in seconds.
+        state: returns the applied cluster state.
 
     Attributes:
         rounds: number of rounds started.
         repaired: number of slots that differed and were repaired.
         dropped: number of slots dropped because this node no longer holds them.
-        deletions_seen_until: returns the time in Unix milliseconds up to which every member that may have a copy has received all
-            deletions, or None if no member is offline. Later tombstones are kept.
-        deletions_saved_until: the same for the members' snapshots, with which they would restart. Later tombstones are kept until
-            they expire.
         stored_until: returns the stamp up to which the storage tier has all of a store, or None if the store does not use it. Later
             tombstones are kept (consistency.md, rule 11).
     """
 
-    def __init__(self, anti_entropy: AntiEntropy, *, wall: Callable[[], float], interval: float) -> None:
+    def __init__(
+        self,
+        anti_entropy: AntiEntropy,
+        *,
+        wall: Callable[[], float],
+        interval: float,
+        state: Callable[[], ControlState] = ControlState,
+    ) -> None:
         self.rounds = 0
         self.repaired = 0
         self.dropped = 0
-        self.deletions_seen_until: Callable[[], int | None] = _no_limit
-        self.deletions_saved_until: Callable[[], int | None] = _no_limit
+        self._deletions = DeletionHorizon(state, wall, interval)
         self.stored_until: Callable[[Store], int | None] = _not_stored
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
@@ -189,7 +194,7 @@ class Repair:
 
     def _update_tombstone_collection(self) -> None:
         """Collect tombstones by age only while no member is offline, since it could resurrect the records."""
-        forgets = self.deletions_seen_until() is None
+        forgets = self._deletions.seen_until() is None
         for store in self._keyspace.stores.values():
             if is_synced(store):
                 store.forgets = forgets
@@ -198,7 +203,7 @@ class Repair:
         """Start a round: plan which slots to compare with which members, a few slots per step."""
         self.rounds += 1
         planned_by = self._planned_by = self._replicator.ring.view
-        limits = (int(self._wall() * 1000) - _SETTLE_MS, self.deletions_seen_until(), self.deletions_saved_until())
+        limits = (int(self._wall() * 1000) - _SETTLE_MS, self._deletions.seen_until(), self._deletions.saved_until())
         stamp = make_stamp(max(0, min(each for each in limits if each is not None)), 0)
         for name, store in list(self._keyspace.stores.items()):
             if store.log is not None:
@@ -422,11 +427,6 @@ class Repair:
         if slots:
             self._anti_entropy.slices.add(partial(self._drop, store, primary, slots))
         return ANTI_ENTROPY_SLICE_COUNT
-
-
-def _no_limit() -> int | None:
-    """Default `Repair.deletions_seen_until` callback: no member lacks a deletion."""
-    return None
 
 
 def _not_stored(store: Store) -> int | None:

@@ -107,7 +107,7 @@ class Launch(Service):
         install_signal_handlers(self._reactor, self._reload)
         if self._role is not None:
             self._role.on_removed.subscribe(lambda: self._reactor.callLater(0, self._reactor.stop))
-            self._role.on_failure = lambda: exit_after_failure(self._reactor)
+            self._role.on_failure.subscribe(lambda: exit_after_failure(self._reactor))
             self._role.startService()
             self._role.started.addCallbacks(lambda _: self._has_started(), self._cannot_start)
             self._role.ready.addCallback(lambda _: self._is_ready())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.cluster.clients.member_commands import MemberCommands
@@ -49,6 +49,10 @@ if TYPE_CHECKING:
     from hypercache.store import EvictionPolicy
 
 
+_EXPIRY_EVENTS_LEVEL: Final = 4
+"""An earlier primary does not replicate the expiries that it has published, so its successor would repeat them."""
+
+
 class RaftWiring:
     """A node's Raft-based components. ``make_control`` builds the control plane, which applies the log to a state machine."""
 
@@ -68,7 +72,7 @@ class RaftWiring:
         self.observers: Listeners[[ControlState, ControlState]] = Listeners()
         self._settings = settings
         self._database_map: DatabaseMap | None = None
-        keyspace = sharding.keyspace
+        self._keyspace = keyspace = sharding.keyspace
         raft_stores = RaftStores(
             policies,
             report_failure,
@@ -143,6 +147,7 @@ class RaftWiring:
     def _update_features(self, before: ControlState, after: ControlState) -> None:
         if before.members is not after.members or before.feature_level != after.feature_level:
             self.features.update(after)
+            self._keyspace.share_expiry_events(shared=after.feature_level >= _EXPIRY_EVENTS_LEVEL)
 
     def _update_databases(self, before: ControlState, after: ControlState) -> None:
         own = after.members.get(self._identity.node_id)

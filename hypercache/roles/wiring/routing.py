@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.monitored import MonitoredCluster
@@ -43,9 +43,6 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.sharding import ShardingWiring
     from hypercache.store import Keyspace
-
-_EXPIRY_EVENTS_LEVEL: Final = 4
-"""An earlier primary does not replicate the expiries that it has published, so its successor would repeat them."""
 
 
 class RoutingWiring:
@@ -156,7 +153,6 @@ class RoutingWiring:
         )
         self.replica_acks = self._make_replica_acks()
         server.cluster.copies = WaitService(server, self.replica_acks, self._reactor)
-        self._cluster_port.busy.is_working = self._has_long_work
         self._follow_ownership()
         self._connect_peers()
         if self._identity.duplicate:
@@ -192,7 +188,6 @@ class RoutingWiring:
         handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
         self._sharding.quorum.opened.subscribe(self._own_slots)
         self._keyspace.before_advance = self.fence.check
-        self._keyspace.shares_expiry_events = self._shares_expiry_events
         ring.committed_changed.subscribe(self._expire_before_leaving)
         self._ring_changed(ring.view, ring.view)
 
@@ -227,9 +222,6 @@ class RoutingWiring:
             self._is_replay_fenced = True
             self.fence.confirm()
 
-    def _shares_expiry_events(self) -> bool:
-        return self._server.config.events.is_enabled("x") and self._control.state.feature_level >= _EXPIRY_EVENTS_LEVEL
-
     def _expire_before_leaving(self, old: View, new: View) -> None:
         """At the end of a plan, publish the expired keys of the slots that this node still serves but is about to lose."""
         if old.pending is None or new.pending is not None or self._server.scheduler.suspended:
@@ -253,7 +245,9 @@ class RoutingWiring:
         return own is not None and own.boot != self._identity.boot and not self._sharding.ring.suspects
 
     def maintain(self) -> None:
-        """Check whether this node may serve. Call it several times per second."""
+        """Check whether this node may serve, and report long work. Call it several times per second."""
+        if self._has_long_work():
+            self._cluster_port.busy.report_work()
         if self._identity.duplicate or self._identity.forked:
             self._yield_to_duplicate()
             return

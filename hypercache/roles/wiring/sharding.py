@@ -12,7 +12,7 @@ from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding, needs_leader, needs_majority
 from hypercache.cluster_state.state import ControlState
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, READY_NO_LEADER_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.limits import READY_NO_LEADER_SECONDS
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -134,8 +134,6 @@ class ShardingWiring(DataPlane):
         self.handover.caught_up.subscribe(control.report_progress)
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
-        self.replication.repair.deletions_seen_until = self._deletions_seen_until
-        self.replication.repair.deletions_saved_until = self._deletions_saved_until
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
@@ -149,30 +147,6 @@ class ShardingWiring(DataPlane):
         self.quorum.applied(before, after)
         if affects_sharding(before, after):
             self.handover.publish()
-
-    def _deletions_seen_until(self) -> int | None:
-        """Return the time (Unix milliseconds) up to which every member has seen all deletions; None if all members are up.
-
-        A node that is down for long leaves the ring, and returns with all the data on its disk. The tombstones that it missed must
-        be retained until it has compared that data with the other nodes (consistency.md, rule 11).
-        """
-        now_ms = int(self._wall() * 1000)
-        compared_ms = int(max(TOMBSTONE_SETTLE_SECONDS, 3 * self._settings.replication.repair_interval) * 1000)
-        seen_until = None
-        for member in self._state().members.values():
-            if not member.may_vote:
-                continue
-            if member.is_alive and now_ms - member.changed_ms < compared_ms:
-                return 0
-            if not member.is_alive:
-                missed = member.changed_ms - int(CLOCK_SKEW_MAX_SECONDS * 1000)
-                seen_until = missed if seen_until is None else min(seen_until, missed)
-        return seen_until
-
-    def _deletions_saved_until(self) -> int | None:
-        """Return the time (Unix milliseconds) up to which every member's disk has all deletions; None if none lacks any."""
-        times = [member.unsaved_since_ms for member in self._state().members.values() if member.unsaved_since_ms]
-        return min(times) - int(CLOCK_SKEW_MAX_SECONDS * 1000) if times else None
 
     def is_alone(self, view: View) -> bool:
         """Return whether no other node has a replica. A node that was moved out of the ring may still have some."""
