@@ -31,6 +31,8 @@ LATENCY_SECONDS = 0.001
 class Ring:
     """Ring stub whose view the test sets."""
 
+    is_provisional = False
+
     def __init__(self, view: View) -> None:
         self.view = view
         # The committed view, if it differs because this node excludes suspected peers.
