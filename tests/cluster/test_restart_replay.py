@@ -32,7 +32,7 @@ def test_a_restarted_founder_does_not_serve_from_the_ring_that_it_founded(shardi
 
 @pytest.mark.parametrize("command", ["DBSIZE", "KEYS *"])
 def test_a_query_of_all_slots_waits_until_the_nodes_agree_on_a_restart(command):
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.fill()
     cluster.run(0.1)
     world, host = cluster.world, cluster.world.hosts[2]
