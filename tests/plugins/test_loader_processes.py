@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.conftest import NodeProcess, wait_until
+from tests.harness.processes import ProcessCluster
 from tests.plugins.conftest import EXAMPLE
-from tests.storage_tier.tiers import Tier, client_of, figure, forget, is_brought, reads, wait_for_members
+from tests.storage_tier.tiers import client_of, figure, forget, is_brought, reads, wait_for_members
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,11 +22,10 @@ LOADER = ("loading.loader=greeter", "loading.negative_ttl=30", "loading.timeout=
 
 
 @pytest.fixture
-def tier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Tier]:
+def tier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ProcessCluster]:
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLE / "src"), prepend=os.pathsep)
-    made = Tier(tmp_path)
-    yield made
-    made.close()
+    with ProcessCluster(tmp_path, "persistence.mode=storage") as cluster:
+        yield cluster
 
 
 def loads(*nodes: NodeProcess) -> int:
@@ -36,8 +36,8 @@ def loads(*nodes: NodeProcess) -> int:
     return total
 
 
-def test_concurrent_misses_on_several_nodes_load_a_key_once(tier: Tier) -> None:
-    nodes = [tier.node(f"node{number}", "persistence.mode=none", *LOADER) for number in range(2)]
+def test_concurrent_misses_on_several_nodes_load_a_key_once(tier: ProcessCluster) -> None:
+    nodes = [tier.add("persistence.mode=none", *LOADER) for _ in range(2)]
     wait_for_members(nodes[0], 2)
 
     def read(number: int) -> Any:
@@ -62,9 +62,9 @@ def test_concurrent_misses_on_several_nodes_load_a_key_once(tier: Tier) -> None:
 
 
 @pytest.mark.trial
-def test_origin_is_queried_only_for_keys_missing_in_the_storage_tier(tier: Tier) -> None:
-    node = tier.node("node", *LOADER)
-    tier.storage()
+def test_origin_is_queried_only_for_keys_missing_in_the_storage_tier(tier: ProcessCluster) -> None:
+    node = tier.add(*LOADER)
+    tier.add(role="storage")
     wait_until(is_brought(node), what="the storage tier")
     with client_of(node) as client:
         assert client.get("greeting:world") == b"Hello, world"

@@ -8,16 +8,15 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from tests.conftest import free_port, wait_until
+from tests.conftest import wait_until
 from tests.process.test_unsharded_stores import client_of, start_with_proxy
-from tests.storage_tier.tiers import StorageProcess
 from tests.transfer.data import hypercache
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
     from tests.conftest import NodeProcess
+    from tests.harness.processes import ProcessCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
@@ -105,13 +104,9 @@ def test_tags_survive_a_kill_a_restart_and_a_backup(tmp_path: Path, stack: conte
     wait_until(lambda: [entries(node) for node in nodes] == [18 * COUNT // 5] * 3, what="the restored tags")
 
 
-def test_an_invalidation_covers_keys_that_only_the_storage_tier_has(
-    start_node: Callable[..., NodeProcess], tmp_path: Path, stack: contextlib.ExitStack
-) -> None:
-    node = start_node("--set", "persistence.mode=storage", listen=str(free_port()))
-    tier = StorageProcess(tmp_path / "tier", "--listen", str(free_port()), "--admin", "off", "--join", node.cluster)
-    stack.callback(tier.kill)
-    tier.wait_ready()
+def test_an_invalidation_covers_keys_that_only_the_storage_tier_has(cluster: ProcessCluster) -> None:
+    node = cluster.add("persistence.mode=storage")
+    cluster.add(role="storage")
     fill(node, "default")
     node.terminate()
     node.start()

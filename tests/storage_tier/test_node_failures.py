@@ -12,8 +12,9 @@ import redis
 
 from hypercache.storage_tier.write_behind.service import NOT_DURABLE
 from tests.conftest import NodeProcess, free_port, wait_until
+from tests.harness.processes import ProcessCluster
 from tests.storage_tier.servers import Postgres, redis_server
-from tests.storage_tier.tiers import Tier, client_of, figure, forget, is_brought, reads, restarted, wait_for_members
+from tests.storage_tier.tiers import client_of, figure, forget, is_brought, reads, restarted, wait_for_members
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,10 +26,9 @@ LARGE = b"x" * 1000
 
 
 @pytest.fixture
-def tier(tmp_path: Path) -> Iterator[Tier]:
-    made = Tier(tmp_path)
-    yield made
-    made.close()
+def tier(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster(tmp_path, "persistence.mode=storage") as cluster:
+        yield cluster
 
 
 def fill(client: redis.Redis, count: int, value: bytes = b"") -> None:
@@ -63,9 +63,9 @@ def id_of(node: NodeProcess) -> bytes:
     return own
 
 
-def test_slots_without_a_live_replica_fail_and_are_restored_from_storage(tier: Tier) -> None:
-    nodes = [tier.node(f"node{number}", "replication.replicas=1", "raft.out_after=5") for number in range(3)]
-    tier.storage()
+def test_slots_without_a_live_replica_fail_and_are_restored_from_storage(tier: ProcessCluster) -> None:
+    nodes = [tier.add("replication.replicas=1", "raft.out_after=5") for _ in range(3)]
+    tier.add(role="storage")
     wait_for_members(nodes[0], 3)
     wait_for_tier(*nodes)
     victim = nodes[2]
@@ -87,9 +87,9 @@ def test_slots_without_a_live_replica_fail_and_are_restored_from_storage(tier: T
         assert client.get("k0") == b"again"
 
 
-def test_replicas_deliver_writes_lost_with_a_node_queue(tier: Tier) -> None:
-    nodes = [tier.node(f"node{number}") for number in range(3)]
-    storage = tier.storage()
+def test_replicas_deliver_writes_lost_with_a_node_queue(tier: ProcessCluster) -> None:
+    nodes = [tier.add() for _ in range(3)]
+    storage = tier.add(role="storage")
     wait_for_members(nodes[0], 3)
     with client_of(nodes[0]) as client, client_of(nodes[1]) as other:
         fill(client, 100)
@@ -120,12 +120,12 @@ def test_replicas_deliver_writes_lost_with_a_node_queue(tier: Tier) -> None:
         assert client.get("k7") is None
 
 
-def test_data_larger_than_memory_is_readable_on_any_node_and_after_a_failure(tier: Tier) -> None:
+def test_data_larger_than_memory_is_readable_on_any_node_and_after_a_failure(tier: ProcessCluster) -> None:
     # Tolerate slow machines: writes are rejected only if the tier makes no progress for a minute.
     patience = ("storage.timeout=60", "cluster.forward_timeout=60")
     options = ("memory.maxmemory=3000000", "memory.policy=lru", "replication.replicas=2", *patience)
-    nodes = [tier.node(f"node{number}", *options) for number in range(3)]
-    tier.storage()
+    nodes = [tier.add(*options) for _ in range(3)]
+    tier.add(role="storage")
     wait_for_members(nodes[0], 3)
     count = 6000
     with client_of(nodes[0]) as client, client_of(nodes[1]) as other:
@@ -184,10 +184,9 @@ class Load:
 @pytest.mark.parametrize(
     "victims", [pytest.param("node", marks=pytest.mark.long), pytest.param("storage", marks=pytest.mark.long), "both"]
 )
-def test_kills_under_load_lose_nothing_that_was_acknowledged(victims: str, tier: Tier) -> None:
-    resp = free_port()
-    node = tier.node("node", f"resp.listen={resp}")
-    storage = tier.storage()
+def test_kills_under_load_lose_nothing_that_was_acknowledged(victims: str, tier: ProcessCluster) -> None:
+    node = tier.add()
+    storage = tier.add(role="storage")
     wait_for_tier(node)
     load = Load(node)
     rng = random.Random(victims)
@@ -219,7 +218,7 @@ def test_kills_under_load_lose_nothing_that_was_acknowledged(victims: str, tier:
 
 
 @pytest.mark.parametrize("kind", [pytest.param("redis", marks=pytest.mark.long), "postgres"])
-def test_backend_server_outage_loses_nothing(kind: str, tier: Tier, tmp_path: Path) -> None:
+def test_backend_server_outage_loses_nothing(kind: str, tier: ProcessCluster, tmp_path: Path) -> None:
     if kind == "redis":
         (tmp_path / "server").mkdir()
         server = redis_server("redis-server", free_port(), tmp_path / "server", "--appendonly", "yes", "--appendfsync", "always")
@@ -228,8 +227,8 @@ def test_backend_server_outage_loses_nothing(kind: str, tier: Tier, tmp_path: Pa
         postgres = server = Postgres()
         url = postgres.url
     try:
-        node = tier.node()
-        tier.storage("storage", f"storage.backend={kind}", f"storage.url={url}", "storage.timeout=2")
+        node = tier.add()
+        tier.add(f"storage.backend={kind}", f"storage.url={url}", "storage.timeout=2", role="storage")
         wait_for_tier(node)
         with client_of(node) as client:
             fill(client, 100)
@@ -252,9 +251,9 @@ def test_backend_server_outage_loses_nothing(kind: str, tier: Tier, tmp_path: Pa
         server.stop()
 
 
-def test_full_disk_fails_writes_and_loses_nothing(tier: Tier) -> None:
-    node = tier.node()
-    storage = tier.storage()
+def test_full_disk_fails_writes_and_loses_nothing(tier: ProcessCluster) -> None:
+    node = tier.add()
+    storage = tier.add(role="storage")
     wait_for_tier(node)
     storage.kill()
     unlimited = resource.RLIM_INFINITY

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.conftest import PATIENCE_SECONDS, free_port, wait_until
+from tests.harness.processes import ProcessCluster
 from tests.storage_tier.servers import redis_server
-from tests.storage_tier.tiers import StorageProcess, Tier, client_of, forget, is_brought, reads, restarted
+from tests.storage_tier.tiers import StorageProcess, client_of, forget, is_brought, reads, restarted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -24,10 +25,9 @@ COUNT = 500
 
 
 @pytest.fixture
-def tier(tmp_path: Path) -> Iterator[Tier]:
-    made = Tier(tmp_path)
-    yield made
-    made.close()
+def tier(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster(tmp_path, "persistence.mode=storage") as cluster:
+        yield cluster
 
 
 @pytest.fixture(params=KINDS)
@@ -52,9 +52,9 @@ def all_there(client: redis.Redis, prefix: str) -> bool:
 
 
 @pytest.mark.trial
-def test_writes_are_read_back_from_storage_after_a_restart(tier: Tier, backend: tuple[str, ...]) -> None:
-    node = tier.node()
-    tier.storage("storage", *backend)
+def test_writes_are_read_back_from_storage_after_a_restart(tier: ProcessCluster, backend: tuple[str, ...]) -> None:
+    node = tier.add()
+    tier.add(*backend, role="storage")
     prefix = f"{backend[0] if backend else 'lmdb'}:"
     with client_of(node) as client:
         wait_until(lambda: client.set(f"{prefix}first", "v"), what="a first write")
@@ -72,9 +72,9 @@ def test_writes_are_read_back_from_storage_after_a_restart(tier: Tier, backend: 
 
 
 @pytest.mark.trial
-def test_storage_outage_loses_no_acknowledged_write(tier: Tier) -> None:
-    node = tier.node()
-    storage = tier.storage()
+def test_storage_outage_loses_no_acknowledged_write(tier: ProcessCluster) -> None:
+    node = tier.add()
+    storage = tier.add(role="storage")
     with client_of(node) as client:
         wait_until(lambda: client.set("first", "v"), what="a first write")
         wait_until(is_brought(node), what="the first write in the storage tier")
@@ -94,9 +94,9 @@ def test_storage_outage_loses_no_acknowledged_write(tier: Tier) -> None:
 
 
 @pytest.mark.trial
-def test_empty_node_is_warmed_up_from_storage(tier: Tier) -> None:
-    node = tier.node()
-    tier.storage()
+def test_empty_node_is_warmed_up_from_storage(tier: ProcessCluster) -> None:
+    node = tier.add()
+    tier.add(role="storage")
     with client_of(node) as client:
         wait_until(lambda: client.set("first", "v"), what="a first write")
         written(client, "k")

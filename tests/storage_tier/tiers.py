@@ -1,18 +1,15 @@
-"""Cache nodes and storage nodes as real processes."""
+"""Helpers for cache nodes and storage nodes as real processes."""
 
 from __future__ import annotations
 
 import shutil
-import subprocess
-import sys
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,48 +18,7 @@ if TYPE_CHECKING:
 class StorageProcess(NodeProcess):
     """A storage node."""
 
-    def start(self) -> None:
-        command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "storage"]
-        command += ["--data-dir", str(self.directory / "data"), *self._options]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, cwd=self.directory)
-
-
-class Tier:
-    """Cluster whose stores are backed by the storage tier."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._processes: list[NodeProcess] = []
-        self._join = ""
-
-    def node(self, name: str = "node", *overrides: str) -> NodeProcess:
-        """Start a cache node. The first one bootstraps the cluster."""
-        listen = str(free_port())
-        options = ["--resp", "0", "--listen", listen, "--admin", "off", "--set", "persistence.mode=storage"]
-        if self._join:
-            options += ["--join", self._join]
-        self._join = self._join or f"127.0.0.1:{listen}"
-        for override in overrides:
-            options += ["--set", override]
-        return self._started(NodeProcess(self._directory / name, *options))
-
-    def storage(self, name: str = "storage", *overrides: str) -> StorageProcess:
-        options = ["--listen", str(free_port()), "--admin", "off", "--join", self._join]
-        for override in overrides:
-            options += ["--set", override]
-        made = StorageProcess(self._directory / name, *options)
-        self._started(made)
-        return made
-
-    def _started(self, process: NodeProcess) -> NodeProcess:
-        self._processes.append(process)
-        return process.wait_ready()
-
-    def close(self) -> None:
-        for process in self._processes:
-            if process.process.poll() is None:
-                process.kill()
+    role = "storage"
 
 
 def client_of(node: NodeProcess) -> redis.Redis:
