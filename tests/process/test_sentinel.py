@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from tests.certificates import TestAuthority
-from tests.conftest import ProxyProcess, wait_until
+from tests.conftest import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
@@ -47,13 +47,10 @@ def test_a_client_follows_a_failover_with_tls_and_a_separate_sentinel_user(start
             assert before != after
 
 
-def test_a_proxy_is_its_own_master_and_can_be_found_without_a_password(start_node, tmp_path):
-    options = ("--set", "resp.password=secret", "--set", "resp.sentinel_auth=false")
-    node = start_node(*options)
-    proxy = ProxyProcess(tmp_path / "proxy", "--resp", "0", "--listen", "0", "--admin", "off", "--join", node.cluster, *options)
+def test_a_proxy_is_its_own_master_and_can_be_found_without_a_password(cluster):
+    _, proxy = (cluster.add("resp.password=secret", "resp.sentinel_auth=false", role=role) for role in ("node", "proxy"))
     with contextlib.ExitStack() as stack:
-        stack.callback(proxy.kill)
-        sentinel = redis.Sentinel([("127.0.0.1", proxy.wait_ready().resp_port)], password="secret")
+        sentinel = redis.Sentinel([("127.0.0.1", proxy.resp_port)], password="secret")
         stack.callback(sentinel.sentinels[0].close)
         assert sentinel.discover_master("mymaster") == ("127.0.0.1", proxy.resp_port)
         assert sentinel.discover_slaves("mymaster") == []

@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, ProxyProcess, wait_until
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
+    from tests.harness.processes import ProcessCluster
 
 pytestmark = pytest.mark.process
 
@@ -29,29 +28,14 @@ def lets_in(node: NodeProcess, name: str) -> bool:
             return False
 
 
-@pytest.fixture
-def start_proxy(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
-    proxies: list[NodeProcess] = []
-
-    def start(join: str) -> NodeProcess:
-        proxies.append(ProxyProcess(tmp_path / "proxy", "--resp", "0", "--listen", "0", "--admin", "0", "--join", join))
-        return proxies[-1].wait_ready()
-
-    yield start
-    for proxy in proxies:
-        proxy.kill()
-
-
 @pytest.mark.trial
-def test_user_created_anywhere_applies_everywhere_and_persists(
-    start_node: Callable[..., NodeProcess], start_proxy: Callable[..., NodeProcess]
-) -> None:
-    first = start_node()
+def test_user_created_anywhere_applies_everywhere_and_persists(cluster: ProcessCluster) -> None:
+    first = cluster.add()
     with redis.Redis(port=first.resp_port) as client:
         client.acl_setuser("admin", enabled=True, passwords=["+admin"], categories=["+@all"], keys=["*"], channels=["*"])
         client.execute_command("ACL", "SETUSER", "default", "off")
-    second = start_node("--join", first.cluster)
-    proxy = start_proxy(first.cluster)
+    second = cluster.add()
+    proxy = cluster.add(role="proxy")
     everywhere = (first, second, proxy)
     for node in everywhere:
         wait_until(partial(lets_in, node, "admin"), what="a user that was there before the node")
