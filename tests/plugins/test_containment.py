@@ -21,7 +21,7 @@ from hypercache.resp.replies import OK
 from hypercache.resp.table import Blocks, command
 from hypercache.store import Store
 from tests.resp.exchange import EngineClient, request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -114,7 +114,7 @@ def test_loader_and_backend_do_not_prevent_a_shutdown(log_lines: list[str]) -> N
 )
 def test_command_with_a_faulty_declaration_fails_alone(facts: Any) -> None:
     faulty = command("plug.faulty", -1, "write", group="plug", **facts)(lambda session, args: OK if len(args) < 3 else args[5])
-    net = Net(2, commands=[checked_command(faulty)])
+    net = RouterNet(2, commands=[checked_command(faulty)])
     client = net.nodes[1].client()
     if "joiner" in facts and "is_indivisible" not in facts:
         assert b"plug-in command 'plug.faulty'" in client.run("plug.faulty", net.key_of(1), net.key_of(2))
@@ -134,7 +134,7 @@ def test_value_without_a_type_is_refused(value: object) -> None:
 
 def test_joiner_that_exits_fails_only_its_command(log_lines: list[str]) -> None:
     faulty = command("plug.faulty", -2, "readonly", keys=(1, -1, 1), group="plug", joiner=lambda *_: sys.exit())(lambda *_: OK)
-    net = Net(2, commands=[checked_command(faulty)])
+    net = RouterNet(2, commands=[checked_command(faulty)])
     assert net.nodes[1].client().run("plug.faulty", net.key_of(1), net.key_of(2)).startswith(b"-ERR internal error")
 
 

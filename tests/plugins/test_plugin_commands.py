@@ -18,7 +18,7 @@ from hypercache.slots import SLOTS
 from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.wire.messages import CommandReply
 from tests.resp.exchange import NOW_MS, EngineClient, request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 from tests.routing.test_forwarding_hostile import handled
 from tests.storage_tier.loading.test_loading import Origin
 
@@ -76,7 +76,7 @@ def count(session: Session, args: list[bytes]) -> bytes:
 
 
 def test_multi_slot_command_sends_leading_arguments_to_all_nodes() -> None:
-    net = Net(3, commands=[trim])
+    net = RouterNet(3, commands=[trim])
     keys = [net.key_of(node) for node in (1, 2, 3)]
     client = net.nodes[1].client()
     for key in keys:
@@ -93,13 +93,13 @@ def test_multi_slot_command_sends_trailing_arguments_to_all_nodes() -> None:
         seen.append(args[-1])
         return integer(len(args) - 2)
 
-    net = Net(2, commands=[last])
+    net = RouterNet(2, commands=[last])
     assert net.nodes[1].client().run("plug.last", net.key_of(1), net.key_of(2), net.key_of(2, 1), "end") == b":3\r\n"
     assert seen == [b"end", b"end"]
 
 
 def test_command_can_cover_all_slots_of_a_store() -> None:
-    net = Net(3, commands=[count])
+    net = RouterNet(3, commands=[count])
     client = net.nodes[2].client()
     for number in range(20):
         client.run("set", f"it:{number}", "v")
@@ -112,7 +112,7 @@ def test_forwarded_keyless_command_runs_only_if_cluster_wide() -> None:
         declare = command(name, arity=1, flags="fast", group="plug", summary="", cluster_wide=cluster_wide)
         return declare(lambda session, args: OK)
 
-    node = Net(1, commands=[declared("plug.all", cluster_wide=True), declared("plug.own", cluster_wide=False)]).nodes[1]
+    node = RouterNet(1, commands=[declared("plug.all", cluster_wide=True), declared("plug.own", cluster_wide=False)]).nodes[1]
     assert handled(node, request("plug.all")) == CommandReply(OK)
     assert handled(node, request("plug.own")).replies.startswith(b"-ERR unknown command 'plug.own'")
     assert handled(node, request("hypercache.store", "help")).replies.startswith(b"*")
@@ -175,7 +175,7 @@ def test_exception_in_splitting_or_joining_is_an_error_reply_and_reported(facts:
     def broken(session: Session, args: list[bytes]) -> bytes:
         return OK
 
-    net = Net(2, commands=[broken])
+    net = RouterNet(2, commands=[broken])
     node = net.nodes[1]
     client = node.client()
     assert client.run("plug.broken", net.key_of(1), net.key_of(2)) == b"-ERR internal error, see the node's log\r\n"

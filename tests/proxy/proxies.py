@@ -21,7 +21,7 @@ from hypercache.ring import View
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.store import Keyspace
 from tests.resp.exchange import NOW_MS, NoClients
-from tests.routing.routes import LATENCY_SECONDS, Client, Net, Node, Ring, Wire
+from tests.routing.routes import LATENCY_SECONDS, Client, Node, Ring, RouterNet, Wire
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -141,7 +141,7 @@ class Proxy:
 
     def __init__(
         self,
-        net: Net,
+        net: RouterNet,
         *,
         near: int = 0,
         max_age: float = 10.0,

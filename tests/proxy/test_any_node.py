@@ -16,7 +16,7 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import CommandReply, GenericError
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 
 class ScriptedLink:
@@ -39,9 +39,9 @@ class ScriptedLink:
         return 0
 
 
-def raft_proxy() -> tuple[Net, Proxy]:
+def raft_proxy() -> tuple[RouterNet, Proxy]:
     """Return nodes and a proxy whose default store has level raft."""
-    net = Net(3)
+    net = RouterNet(3)
     proxy = Proxy(net)
     proxy.keyspace.stores["default"].level = "raft"
     return net, proxy
@@ -96,7 +96,7 @@ class ProxyFixture:
     """A proxy's cluster client, connected to a node with scripted responses."""
 
     def __init__(self, *responses: Any) -> None:
-        net = Net(1)
+        net = RouterNet(1)
         self.clock = net.clock
         self.proxy = Proxy(net)
         self.link = ScriptedLink(net.clock, *responses)

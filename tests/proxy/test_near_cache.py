@@ -13,21 +13,21 @@ from hypercache.resp.replies import NIL2, OK, bulk, integer
 from hypercache.slots import slot_of
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Client, Net
+from tests.routing.routes import LATENCY_SECONDS, Client, RouterNet
 
 if TYPE_CHECKING:
     from hypercache.wire.messages import Invalidate
 
 
-def settle(net: Net) -> None:
+def settle(net: RouterNet) -> None:
     """Deliver all in-flight messages."""
     for _ in range(5):
         net.clock.advance(LATENCY_SECONDS)
 
 
-def cached(near: int = 1 << 20, **options: Any) -> tuple[Net, Proxy, bytes]:
+def cached(near: int = 1 << 20, **options: Any) -> tuple[RouterNet, Proxy, bytes]:
     """Return nodes, a proxy with a near cache, and a key of node 2."""
-    net = Net(2)
+    net = RouterNet(2)
     return net, Proxy(net, near=near, **options), net.key_of(2)
 
 
@@ -66,7 +66,7 @@ def test_miss_is_cached_until_the_key_is_set() -> None:
     [("SET", "{k}", "x"), ("DEL", "{k}"), ("EXPIRE", "{k}", "100"), ("GETDEL", "{k}"), ("RENAME", "{k}", "{k}2"), ("FLUSHALL",)],
 )
 def test_every_kind_of_change_invalidates(change: tuple[str, ...]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, near=1 << 20)
     other = net.nodes[3 - net.view(1).primaries[slot_of(b"{k}")]].client()
     other.run("SET", "{k}", "old")
@@ -141,7 +141,7 @@ def test_overtaken_read_is_not_cached_after_a_write() -> None:
 
 
 def test_response_from_a_former_primary_is_not_cached() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     proxy = Proxy(net, near=1 << 20)
     key = net.key_of(2)
     for node in net.nodes.values():
@@ -244,7 +244,7 @@ def test_response_over_a_replaced_link_is_not_cached() -> None:
 
 
 def test_slot_is_read_from_its_new_primary() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     proxy = Proxy(net, near=1 << 20)
     key, other = net.key_of(2), net.key_of(1)
     client = proxy.client()
@@ -338,7 +338,7 @@ def test_malformed_near_reply_is_rejected(data: bytes) -> None:
         NearReply.parse(data)
 
 
-def second_proxy(net: Net) -> Client:
+def second_proxy(net: RouterNet) -> Client:
     """Return a client of a second proxy that has no near cache."""
     other = Proxy(net)
     return other.client()
@@ -348,7 +348,7 @@ def second_proxy(net: Net) -> Client:
 def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None:
     """Clients write through this proxy and another. Invalidations are lost, duplicated, delayed and reordered; links break."""
     rng = random.Random(seed)
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, near=1 << 16, max_age=0.5)
     keys = [b"{a}1", b"{a}2", b"b", b"c"]
     through = [proxy.client() for _ in range(3)]

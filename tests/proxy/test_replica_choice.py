@@ -16,12 +16,12 @@ from hypercache.resp.replies import NIL2, OK, bulk
 from hypercache.wire.codes import CommandFlag
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 
-def filled(**options: Any) -> tuple[Net, Proxy, bytes]:
+def filled(**options: Any) -> tuple[RouterNet, Proxy, bytes]:
     """Return three fully replicated nodes, a proxy, and a key of node 2 whose value on each node is that node's number."""
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     key = net.key_of(2)
     for number, node in net.nodes.items():
         node.store.put(key, b"%d" % number)
@@ -68,7 +68,7 @@ def test_read_from_a_former_replica_falls_back_to_the_primary() -> None:
     net, proxy, key = filled(policy="replica")
     net.change(version=2)
     for number in (1, 3):
-        net.nodes[number].ring.view = Net(2).view(number)
+        net.nodes[number].ring.view = RouterNet(2).view(number)
         net.nodes[number].router._replicas = 1
     client = proxy.client()
     assert [client.run("GET", key) for _ in range(3)] == [bulk(b"2")] * 3
@@ -159,7 +159,7 @@ class Filter:
 
 
 def test_key_excluded_by_the_filter_is_not_requested() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     excluded = Filter({key})
     proxy = Proxy(net, filters=excluded)
@@ -177,7 +177,7 @@ def test_key_excluded_by_the_filter_is_not_requested() -> None:
 
 
 def test_filters_are_not_used_for_quorum_stores() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, filters=Filter({b"k"}))
     proxy.keyspace.stores["default"].level = "quorum"
     net.nodes[net.view(1).primaries[0] or 1].store.put(b"unrelated", b"x")

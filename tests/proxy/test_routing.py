@@ -11,14 +11,14 @@ from hypercache.resp.reply_scanner import elements
 from hypercache.ring import SlotTable, View
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 both = pytest.mark.parametrize("options", [{}, {"percentile": 99.0}], ids=["runs", "single reads"])
 """Reads are coalesced per batch if they are only forwarded, and per command if they may be hedged."""
 
 
 def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     proxy = Proxy(net)
     client = proxy.client()
     keys = [net.key_of(node, number) for number in range(3) for node in net.nodes]
@@ -37,7 +37,7 @@ def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
 
 @both
 def test_commands_after_an_http_line_never_reach_a_node(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     for entry_point in (Proxy(net, **options), net.nodes[1]):
         client = entry_point.client()
         assert client.raw(request("SET", "before", 1) + b"POST / HTTP/1.1\r\n" + request("SET", "behind", 1)) == OK
@@ -47,7 +47,7 @@ def test_commands_after_an_http_line_never_reach_a_node(options: dict[str, Any])
 
 @pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
 def test_pipeline_order_is_kept_when_reads_are_coalesced(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     client = proxy.client()
@@ -58,7 +58,7 @@ def test_pipeline_order_is_kept_when_reads_are_coalesced(options: dict[str, Any]
 
 @both
 def test_read_is_not_coalesced_with_one_that_may_see_its_clients_later_write(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     other, client = proxy.client(), proxy.client()
@@ -72,7 +72,7 @@ def test_read_is_not_coalesced_with_one_that_may_see_its_clients_later_write(opt
 
 @both
 def test_reads_of_one_key_by_many_clients_are_one_request(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(2)
     clients = [proxy.client() for _ in range(20)]
@@ -86,7 +86,7 @@ def test_reads_of_one_key_by_many_clients_are_one_request(options: dict[str, Any
 
 
 def test_read_batch_is_coalesced_entirely_or_sent_entirely() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net)
     keys = [net.key_of(1, number) for number in range(4)]
     for key in keys:
@@ -106,7 +106,7 @@ def test_read_batch_is_coalesced_entirely_or_sent_entirely() -> None:
 
 @both
 def test_reads_are_not_coalesced_when_disabled(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, coalesce=False, **options)
     clients = [proxy.client() for _ in range(3)]
     for client in clients:
@@ -117,7 +117,7 @@ def test_reads_are_not_coalesced_when_disabled(options: dict[str, Any]) -> None:
 
 @both
 def test_resp2_and_resp3_reads_are_not_coalesced(options: dict[str, Any]) -> None:
-    net = Net(1)
+    net = RouterNet(1)
     proxy = Proxy(net, **options)
     old, new = proxy.client(), proxy.client()
     new.session.resp = 3
@@ -128,7 +128,7 @@ def test_resp2_and_resp3_reads_are_not_coalesced(options: dict[str, Any]) -> Non
 
 @both
 def test_read_is_not_coalesced_with_one_that_predates_an_acknowledged_write(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     reader, writer = proxy.client(), proxy.client()
@@ -147,7 +147,7 @@ def test_read_is_not_coalesced_with_one_that_predates_an_acknowledged_write(opti
 
 @both
 def test_read_is_not_coalesced_with_one_that_overtook_a_write(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     reader, writer = proxy.client(), proxy.client()
@@ -167,7 +167,7 @@ def test_read_is_not_coalesced_with_one_that_overtook_a_write(options: dict[str,
 
 @both
 def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     first, second = proxy.client(), proxy.client()
@@ -185,7 +185,7 @@ def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]
 
 
 def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net)
     clients = [proxy.client(), proxy.client()]
     proxy.cut(1)
@@ -197,7 +197,7 @@ def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> Non
 
 
 def test_reads_of_quorum_stores_are_not_coalesced() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, near=1 << 20)
     for keyspace in (proxy.keyspace, *(node.keyspace for node in net.nodes.values())):
         keyspace.stores["default"].level = "quorum"
@@ -214,7 +214,7 @@ def test_reads_of_quorum_stores_are_not_coalesced() -> None:
 
 @both
 def test_failure_of_a_coalesced_read_reaches_all_waiters(options: dict[str, Any]) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, **options)
     proxy.wires[2].fault = "lost"
     clients = [proxy.client() for _ in range(3)]
@@ -225,7 +225,7 @@ def test_failure_of_a_coalesced_read_reaches_all_waiters(options: dict[str, Any]
 
 @pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
 def test_read_refused_by_a_former_primary_is_retried_on_the_new_one(options: dict[str, Any]) -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     proxy = Proxy(net, **options)
     key = net.key_of(2)
     for node in net.nodes.values():
@@ -242,7 +242,7 @@ def test_read_refused_by_a_former_primary_is_retried_on_the_new_one(options: dic
 
 
 def test_error_replies_are_counted_but_error_like_values_are_not() -> None:
-    net = Net(1)
+    net = RouterNet(1)
     proxy = Proxy(net)
     client = proxy.client()
     assert client.run("SET", "k", "x\r\n-ERR no error\r\n") == OK
@@ -254,7 +254,7 @@ def test_error_replies_are_counted_but_error_like_values_are_not() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 1023, 1024, 5000])
 def test_keys_of_any_length_are_read_alone_and_among_others(size: int) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net)
     client = proxy.client()
     key = b"k" * size
@@ -266,14 +266,14 @@ def test_keys_of_any_length_are_read_alone_and_among_others(size: int) -> None:
 
 
 def test_client_reply_skip_suppresses_a_reply() -> None:
-    proxy = Proxy(Net(1))
+    proxy = Proxy(RouterNet(1))
     client = proxy.client()
     sent = request("CLIENT", "REPLY", "SKIP") + request("SET", "k", "1") + request("GET", "k")
     assert client.raw(sent) == bulk(b"1")
 
 
 def test_proxy_without_a_ring_waits_for_one() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net)
     known, proxy.ring.view = proxy.ring.view, View(SlotTable.of((), 1), 99, ())
     client = proxy.client()
@@ -285,7 +285,7 @@ def test_proxy_without_a_ring_waits_for_one() -> None:
 
 
 def test_large_pipeline_is_split_into_several_frames() -> None:
-    net = Net(1)
+    net = RouterNet(1)
     proxy = Proxy(net)
     client = proxy.client()
     value = b"x" * 300_000
@@ -296,7 +296,7 @@ def test_large_pipeline_is_split_into_several_frames() -> None:
 
 @pytest.mark.parametrize("command", [("INCR", "n"), ("SET", "n", "1")])
 def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ...]) -> None:
-    net = Net(1)
+    net = RouterNet(1)
     proxy = Proxy(net)
     proxy.wires[1].fault = "unanswered"
     assert proxy.client().is_cut_off(*command)
@@ -305,7 +305,7 @@ def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ..
 
 
 def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, failures=2)
     key, other = net.key_of(2), net.key_of(1)
     proxy.wires[2].fault = "lost"
@@ -337,7 +337,7 @@ def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> N
 
 
 def test_a_short_outage_opens_no_breaker() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, failures=2)
     key = net.key_of(2)
     client = proxy.client()

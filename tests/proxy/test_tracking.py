@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.resp.replies import OK, bulk
 from tests.proxy.proxies import Proxy
-from tests.routing.routes import LATENCY_SECONDS, Client, Net
+from tests.routing.routes import LATENCY_SECONDS, Client, RouterNet
 
 
 def tracking(proxy: Proxy, *options: str) -> tuple[Client, list[bytes]]:
@@ -21,7 +21,7 @@ def tracking(proxy: Proxy, *options: str) -> tuple[Client, list[bytes]]:
 
 @pytest.mark.parametrize("near", [0, 1 << 20])
 def test_noloop_leaves_out_what_the_client_itself_has_changed_through_the_proxy(near: int) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     proxy = Proxy(net, near=near)
     key = net.key_of(2)
     (client, pushes), (second, second_pushes) = tracking(proxy, "NOLOOP"), tracking(proxy)

@@ -15,7 +15,7 @@ from tests.persistence.stores.durable_node import DurableClient, DurableNode
 from tests.raft_stores.raft_log import RaftNode
 from tests.resp.exchange import EngineClient, request
 from tests.resp.execution.test_engine_parity import PythonClient
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +34,7 @@ def raft_node() -> RaftNode:
 
 
 def other_node() -> Client:
-    net = Net(2)
+    net = RouterNet(2)
     return net.nodes[3 - net.view(1).primaries[slot_of(KEY.encode())]].client()
 
 

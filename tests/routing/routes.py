@@ -1,4 +1,4 @@
-"""In-memory cluster for command forwarding, with injectable link faults."""
+"""Routers with stub rings and stub links, to test command forwarding. There is no membership, Raft or replication."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Wire:
         answered: number of responses sent.
     """
 
-    def __init__(self, net: Net, target: int) -> None:
+    def __init__(self, net: RouterNet, target: int) -> None:
         self._net = net
         self._target = target
         self.fault = ""
@@ -100,7 +100,7 @@ class Wire:
 class Node:
     """A node with in-memory clients."""
 
-    def __init__(self, net: Net, node_id: int, view: View, *, redirect: bool) -> None:
+    def __init__(self, net: RouterNet, node_id: int, view: View, *, redirect: bool) -> None:
         rng = random.Random(node_id)
         self.net = net
         self.ring: Any = Ring(view)
@@ -187,7 +187,7 @@ class Client:
         return not replies and self.session.closing and self.session.withheld_error.startswith("UNKNOWN ")
 
 
-class Net:
+class RouterNet:
     """Nodes 1 to ``count`` in one ring.
 
     Args:

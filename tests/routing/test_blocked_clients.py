@@ -13,7 +13,7 @@ from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Context, Net
+from tests.routing.routes import LATENCY_SECONDS, Context, RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -34,9 +34,9 @@ class Link:
         return 1 << 20
 
 
-def waiting_net(nodes: int = 2, *, replicas: int = 1, primary: int = 0) -> Net:
+def waiting_net(nodes: int = 2, *, replicas: int = 1, primary: int = 0) -> RouterNet:
     """Return a cluster whose nodes support blocking commands."""
-    net = Net(nodes, replicas=replicas, primary=primary)
+    net = RouterNet(nodes, replicas=replicas, primary=primary)
     for node in net.nodes.values():
         node.server.waiting = WaitQueues(node.server, net.clock)
         node.server.fill_leases = FillLeaseIssuer(net.clock, node.server.rng)
@@ -47,13 +47,13 @@ def waiting_net(nodes: int = 2, *, replicas: int = 1, primary: int = 0) -> Net:
     return net
 
 
-def keys_of(net: Net, node: int, count: int) -> list[bytes]:
+def keys_of(net: RouterNet, node: int, count: int) -> list[bytes]:
     """Return `count` keys whose primary is `node`."""
     primaries = net.view(1).primaries
     return [key for number in range(20 * count) if primaries[slot_of(key := b"%d" % number)] == node][:count]
 
 
-def pass_time(net: Net, seconds: float) -> None:
+def pass_time(net: RouterNet, seconds: float) -> None:
     net.clock.pump([LATENCY_SECONDS] * round(seconds / LATENCY_SECONDS))
 
 
@@ -215,7 +215,7 @@ def test_second_key_goes_to_the_next_client_while_the_first_pops_another() -> No
 class Majority:
     """Reply barrier that delays replies, as a quorum store does."""
 
-    def __init__(self, net: Net, seconds: float) -> None:
+    def __init__(self, net: RouterNet, seconds: float) -> None:
         self._net = net
         self._seconds = seconds
 

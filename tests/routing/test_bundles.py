@@ -16,7 +16,7 @@ from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.replies import OK, bulk, integer
 from tests.resp.exchange import NOW_MS, request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -99,7 +99,7 @@ class ServedNode:
     def __init__(self, count: int) -> None:
         from hypercache.core._compiled import EventLoop
 
-        self.net = Net(count, replicas=2)
+        self.net = RouterNet(count, replicas=2)
         self.node = self.net.nodes[1]
         self.epoll = select.epoll()
         self.event_loop = EventLoop(self.epoll.fileno())

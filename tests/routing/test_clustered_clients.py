@@ -12,7 +12,7 @@ from hypercache.resp.replies import OK, QUEUED, array, bulk, integer, nil
 from hypercache.resp.reply_scanner import elements
 from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from tests.routing.routes import Client
@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 KEYS = {b"key:%d" % number for number in range(100)}
 
 
-def clustered(net: Net, node: int) -> Client:
+def clustered(net: RouterNet, node: int) -> Client:
     client = net.nodes[node].client()
     client.session.clustered = True
     return client
 
 
-def filled(replicas: int = 3) -> Net:
+def filled(replicas: int = 3) -> RouterNet:
     """Return three nodes with 100 keys, each stored on all of its replicas."""
-    net = Net(3, replicas=replicas)
+    net = RouterNet(3, replicas=replicas)
     view = net.view(1)
     for key in KEYS:
         for node in view.holders(slot_of(key), replicas):
@@ -100,7 +100,7 @@ def test_readonly_serves_reads_at_a_replica_and_redirects_writes() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_multi_key_commands_require_one_slot_at_any_cluster_size(nodes: int) -> None:
-    net = Net(nodes)
+    net = RouterNet(nodes)
     client = clustered(net, 1)
     one, two = net.key_of(1), net.key_of(1, 1)
     for command in (("MGET", one, two), ("MSET", one, "1", two, "2"), ("DEL", one, two), ("RENAME", one, two)):
@@ -114,7 +114,7 @@ def test_multi_key_commands_require_one_slot_at_any_cluster_size(nodes: int) -> 
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_transaction_requires_one_slot(nodes: int) -> None:
-    net = Net(nodes)
+    net = RouterNet(nodes)
     client = clustered(net, 1)
     one, two = net.key_of(1), net.key_of(1, 1)
     same = b"{%b}" % one
@@ -133,7 +133,7 @@ def test_transaction_requires_one_slot(nodes: int) -> None:
 
 
 def test_queueing_a_remote_key_returns_moved_and_aborts_the_transaction() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client = clustered(net, 1)
     client.run("MULTI")
     assert client.run("SET", net.key_of(1), 1) == QUEUED
@@ -155,7 +155,7 @@ def test_flush_empties_only_the_nodes_primary_slots(command: str) -> None:
 
 
 def test_large_flushall_is_incremental_and_covers_all_stores() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     one, other = clustered(net, 1), net.nodes[1].client()
     primaries = net.view(1).primaries
     own = [key for number in range(5 * EMPTYING_SLICE_COUNT) if primaries[slot_of(key := b"%d" % number)] == 1]
@@ -174,7 +174,7 @@ def test_large_flushall_is_incremental_and_covers_all_stores() -> None:
 
 @pytest.mark.parametrize("released", [True, False])
 def test_a_flush_skips_no_slot_that_is_held_while_it_runs(released: bool) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client, store = clustered(net, 1), net.nodes[1].store
     primaries = net.view(1).primaries
     for number in range(5 * EMPTYING_SLICE_COUNT):
@@ -211,7 +211,7 @@ class Tier:
 
 
 def test_hello_and_info_report_the_ports_mode() -> None:
-    net = Net(1)
+    net = RouterNet(1)
     for client, mode in ((net.nodes[1].client(), b"standalone"), (clustered(net, 1), b"cluster")):
         assert bulk(b"mode") + bulk(mode) in client.run("HELLO")
         assert b"redis_mode:%b\r\n" % mode in client.run("INFO", "server")

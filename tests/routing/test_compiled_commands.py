@@ -18,7 +18,7 @@ from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.store import built_in_policies
 from tests.proxy.test_near_cache import cached, settle
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 from tests.routing.test_bundles import ServedNode
 from tests.storage_tier.loading.test_loading import Origin
 
@@ -62,7 +62,7 @@ def pipeline(*lines):
     ],
 )
 def test_command_that_needs_no_load_stays_compiled(in_python, line):
-    net = Net(1)
+    net = RouterNet(1)
     origin, client = with_loader(net), net.nodes[1].client()
     origin.answer = {b"loaded": b"value"}.get
     client.raw(pipeline("SET a 1", "HSET h f v", "SADD s m", "GET loaded"))
@@ -81,7 +81,7 @@ def test_command_that_needs_no_load_stays_compiled(in_python, line):
     ids=" ".join,
 )
 def test_command_that_reads_a_missing_key_loads_it(lines):
-    net = Net(1)
+    net = RouterNet(1)
     origin, client = with_loader(net), net.nodes[1].client()
     origin.answer = lambda key: b"7"
     client.run("SET", "a", 1)
@@ -91,7 +91,7 @@ def test_command_that_reads_a_missing_key_loads_it(lines):
 
 
 def test_transaction_and_script_on_present_keys_stay_compiled_but_undeclared_keys_are_refused(in_python):
-    net = Net(1)
+    net = RouterNet(1)
     with_loader(net)
     client, script = net.nodes[1].client(), "return redis.call('GET', ARGV[1])"
     client.raw(pipeline("SET a 1", "SET b 1"))
@@ -104,7 +104,7 @@ def test_transaction_and_script_on_present_keys_stay_compiled_but_undeclared_key
 
 
 def test_hit_goes_to_python_only_when_a_refresh_may_be_due(in_python):
-    net = Net(1)
+    net = RouterNet(1)
     origin, client = with_loader(net, stale=30.0), net.nodes[1].client()
     origin.answer = lambda key: b"%d" % len(origin.calls)
     client.raw(pipeline("GET k", "SET own v EX 20"))
@@ -119,7 +119,7 @@ def test_hit_goes_to_python_only_when_a_refresh_may_be_due(in_python):
 
 
 def test_deletion_invalidates_a_cached_absence_and_a_running_load():
-    net = Net(1)
+    net = RouterNet(1)
     origin, client, other = with_loader(net), net.nodes[1].client(), net.nodes[1].client()
     client.send(request("GET", "k"))
     other.run("DEL", "k")
@@ -132,7 +132,7 @@ def test_deletion_invalidates_a_cached_absence_and_a_running_load():
 
 
 def test_compiled_eviction_spares_the_keys_of_a_waiting_command(in_python):
-    net = Net(1)
+    net = RouterNet(1)
     node = net.nodes[1]
     origin, client, other = with_loader(net), node.client(), node.client()
     node.keyspace.policy = built_in_policies()["random"]
@@ -148,7 +148,7 @@ def test_compiled_eviction_spares_the_keys_of_a_waiting_command(in_python):
 
 @pytest.mark.parametrize("count", [1, 2])
 def test_key_is_never_read_as_missing_because_its_pipeline_evicted_it(count):
-    net = Net(count)
+    net = RouterNet(count)
     node, rng = net.nodes[1], random.Random(1)
     origin, client = with_loader(net), node.client()
     origin.answer = lambda key: b"100"
@@ -182,7 +182,7 @@ def test_forwarded_miss_does_not_delay_other_clients(in_python):
 
 
 def test_storage_tier_sees_only_misses_and_writes_that_must_wait(in_python):
-    net = Net(2)
+    net = RouterNet(2)
     state = SimpleNamespace(held=0, admits=True)
 
     def hold(entries, requests, done):
@@ -211,7 +211,7 @@ def test_storage_tier_sees_only_misses_and_writes_that_must_wait(in_python):
 
 @pytest.mark.parametrize(("name", "value"), [("ttl_ms", 5000), ("conflict_resolver", SimpleNamespace())])
 def test_reads_and_forwarding_stay_compiled_if_only_writes_need_python(in_python, name, value):
-    net = Net(2)
+    net = RouterNet(2)
     for node in net.nodes.values():
         node.store.dirty = {}
         setattr(node.store, name, value)
@@ -229,7 +229,7 @@ def test_reads_and_forwarding_stay_compiled_if_only_writes_need_python(in_python
 @pytest.mark.parametrize("depth", [1, 7, 300])
 def test_only_sampled_commands_leave_the_compiled_path(in_python, monkeypatch, count, depth):
     monkeypatch.setattr(Sampler, "_draw", lambda self: 49)
-    net = Net(count)
+    net = RouterNet(count)
     node = net.nodes[1]
     node.server.tracer = Tracer(TracingSettings(sample=0.02), rng=random.Random(1), wall=net.wall, node_id=1)
     client, commands = node.client(), [request("SET", number, 1) for number in range(600)]
@@ -239,7 +239,7 @@ def test_only_sampled_commands_leave_the_compiled_path(in_python, monkeypatch, c
 
 @pytest.mark.parametrize("rule", ["~* +@all", "~key:* +@read +@write", "~other:* ~key:* +get +set"])
 def test_commands_of_an_acl_user_are_forwarded_by_the_core(in_python, rule):
-    net = Net(2)
+    net = RouterNet(2)
     client, key = net.nodes[1].client(), net.key_of(2)
     assert client.raw(pipeline(f"ACL SETUSER app on >secret {rule}", "AUTH app secret")) == OK + OK
     in_python.clear()

@@ -11,7 +11,7 @@ from hypercache.resp.execution.failover import NO_LEASE
 from hypercache.resp.replies import OK, bulk
 from hypercache.ring import View
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ from tests.routing.routes import LATENCY_SECONDS, Net
     ids=["command", "several keys", "script", "transaction"],
 )
 def test_unknown_outcome_closes_the_connection_after_the_earlier_replies(write: list[tuple[str, ...]], replies: bytes) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     own, remote = net.key_of(1), net.key_of(2).decode()
     net.nodes[1].wires[2].fault = "unanswered"
     client = net.nodes[1].client()
@@ -36,7 +36,7 @@ def test_unknown_outcome_closes_the_connection_after_the_earlier_replies(write: 
 
 
 def test_unknown_outcome_is_an_error_reply_in_a_store_with_version_vectors() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     net.nodes[1].store.conflict_resolver = object()
     net.nodes[1].wires[2].fault = "unanswered"
     client = net.nodes[1].client()
@@ -45,14 +45,14 @@ def test_unknown_outcome_is_an_error_reply_in_a_store_with_version_vectors() -> 
 
 
 def test_error_of_a_script_does_not_close_the_connection() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client = net.nodes[1].client()
     assert client.run("EVAL", "return redis.error_reply('UNKNOWN job')", 1, net.key_of(2)) == b"-UNKNOWN job\r\n"
     assert not client.session.closing
 
 
 def test_read_that_times_out_is_retried_at_the_new_primary() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     key = net.key_of(2)
     for node in net.nodes.values():
         node.store.put(key, b"v")
@@ -65,7 +65,7 @@ def test_read_that_times_out_is_retried_at_the_new_primary() -> None:
 
 
 def test_commands_wait_for_an_election_but_not_for_a_lasting_partition() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     ring, client = net.nodes[1].ring, net.nodes[1].client()
     ring.committed_view, ring.view = ring.view, View(ring.view.table, 1, (), version=1)
     client.send(request("SET", "k", 1))
@@ -82,7 +82,7 @@ def test_commands_wait_for_an_election_but_not_for_a_lasting_partition() -> None
 
 @pytest.mark.parametrize("entry", [1, 2])
 def test_read_that_ran_without_a_lease_is_repeated(entry: int) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key, failures = net.key_of(2), [NO_LEASE]
 
     class Guard:
@@ -99,7 +99,7 @@ def test_read_that_ran_without_a_lease_is_repeated(entry: int) -> None:
 
 
 def test_pop_of_a_client_that_leaves_during_an_election_is_dropped() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     node = net.nodes[1]
     client = node.client()
     node.ring.committed_view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)

@@ -19,7 +19,7 @@ from tests.cluster.test_features import in_mixed_cluster
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import EngineClient, request
 from tests.resp.execution.test_raft_stores import RecordingLog
-from tests.routing.routes import LATENCY_SECONDS, Client, Net
+from tests.routing.routes import LATENCY_SECONDS, Client, RouterNet
 from tests.routing.test_blocked_clients import pass_time, waiting_net
 
 if TYPE_CHECKING:
@@ -41,24 +41,24 @@ def run(client: Client, *command: bytes | str | int) -> Any:
     return decoded(client.run(*command))
 
 
-def stats(net: Net, node: int = 1) -> dict[str, int]:
+def stats(net: RouterNet, node: int = 1) -> dict[str, int]:
     issuer = net.nodes[node].server.fill_leases
     assert issuer is not None
     return {name.removeprefix("fill_leases_"): count for name, count in issuer.stats().items() if count}
 
 
 @pytest.fixture
-def net() -> Net:
+def net() -> RouterNet:
     return waiting_net(1)
 
 
 @pytest.fixture
-def client(net: Net) -> Client:
+def client(net: RouterNet) -> Client:
     return net.nodes[1].client()
 
 
 @pytest.fixture(params=["primary", "forwarded", "unsharded", "proxy", "near cache"])
-def route(request: pytest.FixtureRequest) -> tuple[Net, bytes, Callable[[], Client]]:
+def route(request: pytest.FixtureRequest) -> tuple[RouterNet, bytes, Callable[[], Client]]:
     """A cluster, a key of node 1, and a function that connects a client."""
     net = waiting_net(2, primary=int(request.param == "unsharded"))
     if request.param not in ("proxy", "near cache"):
@@ -71,7 +71,7 @@ def route(request: pytest.FixtureRequest) -> tuple[Net, bytes, Callable[[], Clie
     return net, net.key_of(1), proxy.client
 
 
-def test_one_of_many_concurrent_clients_gets_the_token(route: tuple[Net, bytes, Callable[[], Client]]) -> None:
+def test_one_of_many_concurrent_clients_gets_the_token(route: tuple[RouterNet, bytes, Callable[[], Client]]) -> None:
     net, key, connect = route
     clients = [connect() for _ in range(5)]
     for each in clients:
@@ -87,7 +87,9 @@ def test_one_of_many_concurrent_clients_gets_the_token(route: tuple[Net, bytes, 
 
 
 @pytest.mark.parametrize("end", ["fill", "release", "timeout", "del", "flush"])
-def test_blocked_clients_get_the_value_or_one_gets_the_next_lease(route: tuple[Net, bytes, Callable[[], Client]], end: str) -> None:
+def test_blocked_clients_get_the_value_or_one_gets_the_next_lease(
+    route: tuple[RouterNet, bytes, Callable[[], Client]], end: str
+) -> None:
     net, key, connect = route
     holder = net.nodes[1].client()
     token = run(holder, FETCH, key, 100 if end == "timeout" else 5000)[2]
@@ -108,7 +110,7 @@ def test_blocked_clients_get_the_value_or_one_gets_the_next_lease(route: tuple[N
     assert [decoded(each.replies()) for each in waiters] == [[b"hit", b"value", None]] * len(waiters)
 
 
-def test_block_ends_with_a_miss_without_a_token(route: tuple[Net, bytes, Callable[[], Client]]) -> None:
+def test_block_ends_with_a_miss_without_a_token(route: tuple[RouterNet, bytes, Callable[[], Client]]) -> None:
     net, key, connect = route
     run(connect(), FETCH, key, 5000)
     began = net.clock.seconds()
@@ -135,7 +137,7 @@ def test_pipelined_fetches_without_block_are_forwarded_together() -> None:
     assert (len(net.nodes[2].wires[1].frames), stats(net)["granted"]) == (1, 5)
 
 
-def test_stale_value_is_served_while_one_client_refreshes_it(net: Net, client: Client) -> None:
+def test_stale_value_is_served_while_one_client_refreshes_it(net: RouterNet, client: Client) -> None:
     client.run("SET", "k", "old", "PX", 3000)
     net.clock.advance(1.5)
     assert run(client, FETCH, "k", 5000, "STALE", 1499) == [b"hit", b"old", None]
@@ -187,7 +189,7 @@ WRITES = [
         *((b"stale", write) for write in ("PERSIST k", "GETEX k PX 500", "RENAME k other", "MOVE k 1", "HYPERCACHE.TAG ADD k t")),
     ],
 )
-def test_every_write_ends_the_lease(net: Net, client: Client, state: bytes, write: str) -> None:
+def test_every_write_ends_the_lease(net: RouterNet, client: Client, state: bytes, write: str) -> None:
     client.run("SET", "source", "v")
     if state == b"stale":
         client.run("SET", "k", "old", "PX", 1000)
@@ -202,14 +204,14 @@ def test_every_write_ends_the_lease(net: Net, client: Client, state: bytes, writ
 
 
 @pytest.mark.parametrize("change", ["put", "delete", "flush"])
-def test_replicated_change_ends_the_lease(net: Net, client: Client, change: str) -> None:
+def test_replicated_change_ends_the_lease(net: RouterNet, client: Client, change: str) -> None:
     store, token = net.nodes[1].store, run(client, FETCH, "k", 5000)[2]
     arguments = {"put": (b"k", b"v", 0), "delete": (b"k",), "flush": ()}[change]
     getattr(store, f"apply_{change}")(*arguments, store.next_stamp())
     assert run(client, "SET", "k", "outdated", "IFLEASE", token) is None
 
 
-def test_swapping_stores_ends_the_leases_of_both(net: Net, client: Client) -> None:
+def test_swapping_stores_ends_the_leases_of_both(net: RouterNet, client: Client) -> None:
     for number in (0, 1):
         client.run("SELECT", number)
         client.run(FETCH, "k", 5000)
@@ -226,7 +228,7 @@ def test_lease_survives_reads_and_writes_elsewhere(client: Client) -> None:
     assert run(client, "SET", "k", "v", "NX", "IFLEASE", token, "EX", 5) == b"OK"
 
 
-def test_lease_ends_by_release_or_timeout(net: Net, client: Client) -> None:
+def test_lease_ends_by_release_or_timeout(net: RouterNet, client: Client) -> None:
     token = run(client, FETCH, "k", 60_000)[2]
     assert [run(client, RELEASE, "k", token), run(client, RELEASE, "k", token)] == [1, 0]
     token = run(client, FETCH, "k", 1000)[2]
@@ -273,14 +275,14 @@ def test_limit_covers_all_stores_of_a_node(client: Client, monkeypatch: pytest.M
         ("list 1", "WRONGTYPE Operation against a key holding the wrong kind of value"),
     ],
 )
-def test_invalid_fetch_is_refused(net: Net, client: Client, arguments: str, reply: str) -> None:
+def test_invalid_fetch_is_refused(net: RouterNet, client: Client, arguments: str, reply: str) -> None:
     client.run("RPUSH", "list", "v")
     assert run(client, FETCH, *arguments.split()) == reply
     assert not stats(net)
 
 
 @pytest.mark.parametrize("command", [f"{FETCH} k 1000", f"{RELEASE} k token", "SET k v IFLEASE token"])
-def test_leases_need_level_async_and_an_upgraded_cluster(net: Net, command: str) -> None:
+def test_leases_need_level_async_and_an_upgraded_cluster(net: RouterNet, command: str) -> None:
     client = EngineClient()
     client.server.fill_leases = FillLeaseIssuer(net.clock, random.Random(1))
     client.session.store.level = QUORUM
@@ -295,7 +297,7 @@ def test_the_draft_of_a_script_in_a_raft_store_grants_no_lease(client: Client) -
 
 
 @pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
-def test_other_keys_of_the_slot_stay_in_the_compiled_core(net: Net, client: Client) -> None:
+def test_other_keys_of_the_slot_stay_in_the_compiled_core(net: RouterNet, client: Client) -> None:
     client.run(FETCH, "k", 1000)
     for command in ("SET {k}2 v", "SET {k}2 1 XX", "INCR {k}2", "EXPIRE {k}2 5", "DEL {k}2", "GET k"):
         client.run(*command.split())
@@ -303,7 +305,7 @@ def test_other_keys_of_the_slot_stay_in_the_compiled_core(net: Net, client: Clie
     assert [entry.name for entry in net.nodes[1].server.table.called()] == []
 
 
-def test_lease_predates_only_later_invalidations_of_its_tags(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_predates_only_later_invalidations_of_its_tags(net: RouterNet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fill_leases, "FILL_LEASE_TAGS_MAX_COUNT", 2)
     leases = net.nodes[1].store.leases
     leases.invalidate_tags([b"before"])

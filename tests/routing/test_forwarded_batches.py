@@ -10,7 +10,7 @@ from hypercache.resp.replies import OK, bulk, bulks, integer, request_parts
 from hypercache.slots import slot_of
 from hypercache.wire.messages import Command
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def test_the_pieces_of_a_request_are_an_array_of_bulk_strings(arguments: tuple[b
 
 
 def test_replies_of_several_nodes_come_in_the_order_of_the_commands() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     keys = [net.key_of(node, number) for number in range(3) for node in (3, 1, 2)]
     client = net.nodes[1].client()
     sent = b"".join(request("SET", key, key) + request("GET", key) + request("GET", b"no" + key) for key in keys)
@@ -32,7 +32,7 @@ def test_replies_of_several_nodes_come_in_the_order_of_the_commands() -> None:
 
 
 def test_error_reply_keeps_its_position_and_is_counted_once() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
     sent = request("SET", key, "x") + request("INCR", key) + request("GET", key)
@@ -43,7 +43,7 @@ def test_error_reply_keeps_its_position_and_is_counted_once() -> None:
 
 
 def test_a_value_that_looks_like_an_error_is_a_value() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     value = b"\r\n-MOVED 1 127.0.0.1:1\r\n"
     client = net.nodes[1].client()
     for key in (net.key_of(2), net.key_of(1)):
@@ -52,7 +52,7 @@ def test_a_value_that_looks_like_an_error_is_a_value() -> None:
 
 
 def test_replies_too_large_for_one_frame_are_fetched_in_several() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     value = bytes(1 << 18)
     keys = [net.key_of(2, number) for number in range(FORWARD_REPLIES_BYTES // len(value) + 5)]
     client = net.nodes[1].client()
@@ -64,7 +64,7 @@ def test_replies_too_large_for_one_frame_are_fetched_in_several() -> None:
 
 
 def test_only_commands_for_slots_not_yet_owned_are_retried() -> None:
-    net = Net(3, replicas=2)
+    net = RouterNet(3, replicas=2)
     after = net.view(1, gone=(3,), version=2)
     moves = next(
         key
@@ -85,7 +85,7 @@ def test_only_commands_for_slots_not_yet_owned_are_retried() -> None:
 
 
 def test_batch_waits_for_a_link() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     wires, net.nodes[1].wires = net.nodes[1].wires, {}
     net.clock.callLater(0.1, setattr, net.nodes[1], "wires", wires)
@@ -93,7 +93,7 @@ def test_batch_waits_for_a_link() -> None:
 
 
 def test_batch_refused_by_the_link_is_sent_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
 
     def lost(*arguments: object, **options: object) -> int:
@@ -106,5 +106,5 @@ def test_batch_refused_by_the_link_is_sent_later(monkeypatch: pytest.MonkeyPatch
     assert net.nodes[1].router.forwarding.waiting_bytes == 0
 
 
-def _primary(net: Net, key: bytes) -> int:
+def _primary(net: RouterNet, key: bytes) -> int:
     return net.view(1).primaries[slot_of(key)]

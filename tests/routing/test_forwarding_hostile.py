@@ -14,7 +14,7 @@ from hypercache.routing import forwarding
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import Command, CommandReply, GenericError
 from tests.resp.exchange import request
-from tests.routing.routes import Context, Net, Node
+from tests.routing.routes import Context, Node, RouterNet
 
 MIB = 1 << 20
 
@@ -73,7 +73,7 @@ def handled(node: Node, data: bytes, store: str = "default") -> Any:
     ],
 )
 def test_invalid_commands_change_nothing_and_later_ones_run(data: bytes) -> None:
-    node = Net(1).nodes[1]
+    node = RouterNet(1).nodes[1]
     assert handled(node, request("SET", "k", "v")) == CommandReply(OK)
     assert isinstance(handled(node, data), CommandReply)
     assert handled(node, request("GET", "k")) == CommandReply(bulk(b"v"))
@@ -81,7 +81,7 @@ def test_invalid_commands_change_nothing_and_later_ones_run(data: bytes) -> None
 
 
 def test_random_bytes_are_harmless() -> None:
-    node = Net(1).nodes[1]
+    node = RouterNet(1).nodes[1]
     rng = random.Random(5)
     for _ in range(2000):
         begun = rng.choice((b"", b"*2\r\n$3\r\nGET\r\n", b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % rng.randrange(-3, 40)))
@@ -92,7 +92,7 @@ def test_random_bytes_are_harmless() -> None:
 
 @pytest.mark.parametrize("store", ["", "nope", "db99999", "x" * 255])
 def test_unknown_store_returns_stale_ring(store: str) -> None:
-    answer = handled(Net(1).nodes[1], request("GET", "k"), store)
+    answer = handled(RouterNet(1).nodes[1], request("GET", "k"), store)
     assert isinstance(answer, GenericError)
     assert answer.error_code == ErrorCode.STALE_RING
 
@@ -101,7 +101,7 @@ def test_unknown_store_returns_stale_ring(store: str) -> None:
 
 
 def test_command_refused_as_from_a_non_member_did_not_run() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     wire = net.nodes[1].wires[2]
     wire.context = type("Stranger", (Context,), {"member": False})
     client = net.nodes[1].client()
@@ -117,7 +117,7 @@ def test_command_refused_as_from_a_non_member_did_not_run() -> None:
 
 
 def test_large_replies_arrive_in_order_in_bounded_frames() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     net.nodes[1].wires[2].context = OverLink()
     keys = [net.key_of(2, number) for number in range(20)]
     for key in keys:
@@ -140,7 +140,7 @@ def test_large_replies_arrive_in_order_in_bounded_frames() -> None:
 
 
 def test_only_the_reply_over_the_link_limit_is_an_error() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     net.nodes[1].wires[2].context = OverLink(MIB)
     long, short = net.key_of(2), net.key_of(2, 1)
     net.nodes[2].store.put(long, bytes(2 * MIB))
@@ -152,7 +152,7 @@ def test_only_the_reply_over_the_link_limit_is_an_error() -> None:
 
 @pytest.mark.parametrize("longest", [MIB, 4 * MIB, pytest.param(64 * MIB, marks=pytest.mark.deterministic)])
 def test_any_number_of_replies_arrive_if_each_fits_a_frame(longest: int) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     net.nodes[1].wires[2].context = OverLink(longest)
     keys = [net.key_of(2, number) for number in range(60)]
     for number, key in enumerate(keys):
@@ -164,7 +164,7 @@ def test_any_number_of_replies_arrive_if_each_fits_a_frame(longest: int) -> None
 
 
 def test_commands_wait_for_a_writable_link_and_run_in_order() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     wire = net.nodes[1].wires[2]
     wire.context = OverLink()
     wire.context.link.writable = False
@@ -184,7 +184,7 @@ def test_commands_wait_for_a_writable_link_and_run_in_order() -> None:
 
 
 def test_commands_per_iteration_are_limited_by_the_links_output() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     wire = net.nodes[1].wires[2]
     wire.context = OverLink()
     key = net.key_of(2)
@@ -198,7 +198,7 @@ def test_commands_per_iteration_are_limited_by_the_links_output() -> None:
 
 
 def test_nothing_overtakes_a_fragmented_command() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     wire = net.nodes[1].wires[2]
     key = net.key_of(2)
     client = net.nodes[1].client()
@@ -215,7 +215,7 @@ def test_nothing_overtakes_a_fragmented_command() -> None:
 
 
 def test_command_waiting_on_a_lost_link_never_runs() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     wire = net.nodes[1].wires[2]
     wire.context = OverLink()
     wire.context.link.writable = False
@@ -232,7 +232,7 @@ def test_command_waiting_on_a_lost_link_never_runs() -> None:
 def test_large_commands_have_a_separate_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarding, "FORWARD_MAX_BYTES", 2 * FORWARD_BATCH_BYTES)
     monkeypatch.setattr(forwarding, "FORWARD_LONG_MAX_BYTES", 8 * FORWARD_BATCH_BYTES, raising=False)
-    net = Net(2)
+    net = RouterNet(2)
     key, other = net.key_of(2), net.key_of(2, 1)
     clients = [net.nodes[1].client() for _ in range(5)]
     value = bytes(3 * FORWARD_BATCH_BYTES)

@@ -14,7 +14,7 @@ from hypercache.resp.replies import NIL3, OK, bulk
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.wire import Capability
 from hypercache.wire.messages import Interests, Invalidate, InvalidKey
-from tests.routing.routes import LATENCY_SECONDS, Client, Context, Net, Node
+from tests.routing.routes import LATENCY_SECONDS, Client, Context, Node, RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +27,7 @@ class Link:
     usable = writable = True
     waiting_bytes = 0
 
-    def __init__(self, net: Net, take: Callable[[Any], None]) -> None:
+    def __init__(self, net: RouterNet, take: Callable[[Any], None]) -> None:
         self._net = net
         self._take = take
         self.outgoing = self.departures = self
@@ -43,7 +43,7 @@ class RecordingLink:
     """Two nodes that exchange invalidations, wired as in `hypercache.roles.wiring.sharding`."""
 
     def __init__(self) -> None:
-        self.net = Net(2)
+        self.net = RouterNet(2)
         self.changes: dict[int, Changes] = {}
         self.elsewhere: dict[int, RemoteTracking] = {}
         self.tracked: dict[int, TrackingSink] = {}

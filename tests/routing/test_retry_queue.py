@@ -11,11 +11,11 @@ from hypercache.limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_C
 from hypercache.ring import View
 from hypercache.routing.retry_queue import RetryQueue
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 
 def test_the_end_of_an_election_releases_the_waiting_clients_in_slices() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     node, key = net.nodes[1], net.key_of(1)
     clients = [node.client() for _ in range(2 * FORWARD_RETRY_SLICE_COUNT)]
     node.ring.committed_view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)

@@ -14,11 +14,11 @@ from hypercache.resp.reply_scanner import elements
 from hypercache.slots import slot_of
 from tests.net.tracing.recording import RecordingTracer
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 
 def test_key_is_written_and_read_at_its_primary_through_any_node() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     for node in net.nodes:
         key = net.key_of(node)
         for asked in net.nodes.values():
@@ -29,7 +29,7 @@ def test_key_is_written_and_read_at_its_primary_through_any_node() -> None:
 
 
 def test_pipeline_is_forwarded_as_one_frame_per_node_and_answered_in_order() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     keys = [net.key_of(node, number) for number in range(4) for node in (1, 2, 3)]
     client = net.nodes[1].client()
     assert client.raw(b"".join(request("SET", key, key) for key in keys)) == OK * 12
@@ -39,7 +39,7 @@ def test_pipeline_is_forwarded_as_one_frame_per_node_and_answered_in_order() -> 
 
 
 def test_commands_on_one_key_run_in_the_order_in_which_they_were_sent() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
     sent = (
@@ -49,7 +49,7 @@ def test_commands_on_one_key_run_in_the_order_in_which_they_were_sent() -> None:
 
 
 def test_connection_commands_keep_their_order_among_forwarded_ones() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
     sent = request("SET", key, "a") + request("SELECT", 1) + request("SET", key, "b") + request("GET", key) + request("SELECT", 0)
@@ -58,7 +58,7 @@ def test_connection_commands_keep_their_order_among_forwarded_ones() -> None:
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
 def test_commands_on_several_keys_are_split_and_joined(asked: int) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     keys = [net.key_of(node, number) for number in (0, 1) for node in (3, 1, 2)]
     client = net.nodes[asked].client()
     assert client.run("MSET", *(part for key in keys for part in (key, key))) == OK
@@ -73,7 +73,7 @@ def test_commands_on_several_keys_are_split_and_joined(asked: int) -> None:
 def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = net.nodes[1].client()
     one, two, three = (b"%b{%b}" % (name, net.key_of(1)) for name in (b"a", b"b", b"c"))
     own, remote = net.key_of(1, 1), net.key_of(2)
@@ -99,7 +99,7 @@ def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
 def test_split_command_with_a_missing_argument_is_refused_entirely(asked: int) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     keys = [net.key_of(node) for node in (1, 2, 3)]
     client = net.nodes[asked].client()
     for last in keys:
@@ -109,7 +109,7 @@ def test_split_command_with_a_missing_argument_is_refused_entirely(asked: int) -
 
 
 def test_other_commands_on_several_slots_are_refused() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client = net.nodes[1].client()
     assert client.run("RENAME", net.key_of(1), net.key_of(2)).startswith(b"-CROSSSLOT ")
     assert client.run("MSETNX", net.key_of(1), "a", net.key_of(1, 1), "b").startswith(b"-CROSSSLOT ")
@@ -117,13 +117,13 @@ def test_other_commands_on_several_slots_are_refused() -> None:
 
 
 def test_standalone_node_accepts_cross_slot_commands() -> None:
-    client = Net(1).nodes[1].client()
+    client = RouterNet(1).nodes[1].client()
     client.run("SET", "a", "1")
     assert client.run("RENAME", "a", "b") == OK
 
 
 def test_keyspace_commands_combine_the_results_of_all_nodes() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = net.nodes[2].client()
     keys = {b"key:%d" % number for number in range(200)}
     client.raw(b"".join(request("SET", key, "x") for key in keys))
@@ -134,7 +134,7 @@ def test_keyspace_commands_combine_the_results_of_all_nodes() -> None:
 
 
 def test_node_that_suspects_a_peer_returns_no_partial_key_listing() -> None:
-    net = Net(3, replicas=2)
+    net = RouterNet(3, replicas=2)
     client = net.nodes[1].client()
     keys = [net.key_of(node, number) for number in range(9) for node in (1, 2, 3)]
     assert client.raw(b"".join(request("SET", key, "x") for key in keys)) == OK * 27
@@ -163,7 +163,7 @@ def test_keys_is_fetched_from_each_node_in_small_batches(monkeypatch: pytest.Mon
             super().add_reply(reply)
 
     monkeypatch.setattr(keyspace, "ArrayBuilder", Counted)
-    net = Net(3)
+    net = RouterNet(3)
     client = net.nodes[2].client()
     keys = {b"key:%d" % number for number in range(2000)}
     client.raw(b"".join(request("SET", key, "x") for key in keys))
@@ -175,7 +175,7 @@ def test_keys_is_fetched_from_each_node_in_small_batches(monkeypatch: pytest.Mon
 
 
 def test_replica_copies_are_not_counted() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     for node in net.nodes.values():
         for number in range(50):
             node.store.put(b"key:%d" % number, b"x")
@@ -186,7 +186,7 @@ def test_replica_copies_are_not_counted() -> None:
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize(("level", "left"), [("async", set()), ("quorum", {b"k"})])
 def test_flushall_also_empties_async_stores_that_are_not_yet_defined(level: str, left: set[bytes], nodes: int) -> None:
-    node = Net(nodes).nodes[1]
+    node = RouterNet(nodes).nodes[1]
     node.keyspace.begin_loading(None)
     undefined = node.keyspace.fill("books")
     assert undefined is not None
@@ -200,7 +200,7 @@ def test_flushall_also_empties_async_stores_that_are_not_yet_defined(level: str,
 
 
 def test_scan_returns_every_key_once_across_ring_changes() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     keys = [b"key:%d" % number for number in range(500)]
     for node in net.nodes.values():
         for key in keys:
@@ -224,7 +224,7 @@ def test_scan_returns_every_key_once_across_ring_changes() -> None:
 @pytest.mark.parametrize("options", [(), ("MATCH", "key:1*"), ("TYPE", "string")], ids=str)
 @pytest.mark.parametrize("count", [0, 20, 2000])
 def test_scan_call_count_is_proportional_to_the_key_count(count: int, options: tuple[str, ...]) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = net.nodes[1].client()
     for number in range(count):
         client.run("SET", f"key:{number}", "x")
@@ -238,7 +238,7 @@ def test_scan_call_count_is_proportional_to_the_key_count(count: int, options: t
 
 
 def test_nodes_with_different_rings_do_not_count_a_slot_twice() -> None:
-    net = Net(2, replicas=2)
+    net = RouterNet(2, replicas=2)
     for node in net.nodes.values():
         for number in range(100):
             node.store.put(b"key:%d" % number, b"x")
@@ -252,7 +252,7 @@ def test_nodes_with_different_rings_do_not_count_a_slot_twice() -> None:
 
 
 def test_flush_empties_all_nodes_and_later_writes_survive() -> None:
-    net = Net(3, replicas=2)
+    net = RouterNet(3, replicas=2)
     for number, node in net.nodes.items():
         # The clock of node 3 is ten seconds ahead.
         node.keyspace.advance(net.now_ms() + (10_000 if number == 3 else 0))
@@ -271,7 +271,7 @@ def test_flush_empties_all_nodes_and_later_writes_survive() -> None:
 
 
 def test_command_is_retried_at_the_new_primary() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     key = net.key_of(2)
     # Node 1 does not know yet that node 2 has been replaced.
     net.change(gone={2}, version=2, nodes=[2, 3])
@@ -287,7 +287,7 @@ def test_command_is_retried_at_the_new_primary() -> None:
 
 
 def test_nothing_overtakes_a_retried_large_command() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     key = net.key_of(2)
     # Node 2 does not yet consider itself the primary; it learns that while its refusal of the first command is in flight.
     net.change(gone={2}, version=2, nodes=[2])
@@ -301,7 +301,7 @@ def test_nothing_overtakes_a_retried_large_command() -> None:
 
 
 def test_write_with_a_lost_response_is_not_retried_and_closes_the_connection() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
     client.run("SET", key, 5)
@@ -311,7 +311,7 @@ def test_write_with_a_lost_response_is_not_retried_and_closes_the_connection() -
 
 
 def test_read_with_a_lost_response_is_retried() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
     client.run("SET", key, 5)
@@ -324,7 +324,7 @@ def test_read_with_a_lost_response_is_retried() -> None:
 
 
 def test_unreachable_node_returns_clusterdown_after_the_timeout() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     wire = net.nodes[1].wires.pop(2)
     client = net.nodes[1].client()
@@ -342,7 +342,7 @@ def test_unreachable_node_returns_clusterdown_after_the_timeout() -> None:
 
 
 def test_only_slots_without_a_live_replica_are_down() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     net.change(gone={3}, version=2)
     client = net.nodes[1].client()
     assert client.run("GET", net.key_of(3)).startswith(b"-CLUSTERDOWN Hash slot")
@@ -352,7 +352,7 @@ def test_only_slots_without_a_live_replica_are_down() -> None:
 
 
 def test_redirect_mode_returns_moved() -> None:
-    net = Net(2, redirect=True)
+    net = RouterNet(2, redirect=True)
     client = net.nodes[1].client()
     key = net.key_of(2)
     assert client.run("SET", key, "x") == b"-MOVED %d 127.0.0.1:7002\r\n" % slot_of(key)
@@ -362,7 +362,7 @@ def test_redirect_mode_returns_moved() -> None:
 
 
 def test_no_redirect_to_a_node_that_would_redirect_back() -> None:
-    net = Net(3, replicas=2, redirect=True)
+    net = RouterNet(3, replicas=2, redirect=True)
     client = net.nodes[1].client()
     key = net.key_of(1)
     net.change(gone=[1], version=2, nodes=[1])
@@ -385,7 +385,7 @@ class WholeSource:
 
 @pytest.mark.parametrize("source", [None, WholeSource()], ids=["memory alone", "a storage tier"])
 def test_a_readonly_client_reads_from_the_replica_and_writes_at_the_primary(source: object) -> None:
-    net = Net(2, replicas=2, redirect=True)
+    net = RouterNet(2, replicas=2, redirect=True)
     key = net.key_of(2)
     net.nodes[1].store.source = source
     net.nodes[1].store.put(key, b"replica")
@@ -399,7 +399,7 @@ def test_a_readonly_client_reads_from_the_replica_and_writes_at_the_primary(sour
 
 
 def test_large_values_pass_and_binary_keys_are_kept() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = next(key for number in range(1000) if net.view(1).primaries[slot_of(key := b"\0\r\n%d" % number)] == 2)
     value = bytes(range(256)) * 8192
     client = net.nodes[1].client()
@@ -408,12 +408,12 @@ def test_large_values_pass_and_binary_keys_are_kept() -> None:
 
 
 def test_clients_cannot_call_internal_commands() -> None:
-    client = Net(1).nodes[1].client()
+    client = RouterNet(1).nodes[1].client()
     assert client.run("HYPERCACHE.SHARE", "FLUSH", "all", 1 << 120).startswith(b"-ERR unknown command")
 
 
 def test_maxmemory_of_the_keys_primary_applies() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client = net.nodes[1].client()
     net.nodes[2].store.put(b"held", b"v")
     net.nodes[2].keyspace.maxmemory = 1
@@ -422,7 +422,7 @@ def test_maxmemory_of_the_keys_primary_applies() -> None:
 
 
 def test_node_without_a_ring_waits_for_it() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     net.change(gone={1, 2}, version=0)
     client = net.nodes[1].client()
     write_many = request("MSET", net.key_of(2), "x", net.key_of(1), "y")
@@ -439,7 +439,7 @@ def test_node_without_a_ring_waits_for_it() -> None:
 
 
 def test_command_is_sampled_only_at_the_clients_node() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     tracer = net.nodes[2].server.tracer = RecordingTracer(1)
     key = net.key_of(2)
     assert net.nodes[1].client().raw(request("SET", key, "v") + request("GET", key)) == OK + bulk(b"v")

@@ -10,13 +10,13 @@ from hypercache.resp.replies import integer
 from hypercache.values.tags import Tagged, pack_tags
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, Net
+from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 COUNT = 600
 INVALIDATE = ("HYPERCACHE.TAG", "INVALIDATE", "t")
 
 
-def filled(net: Net) -> Net:
+def filled(net: RouterNet) -> RouterNet:
     """Give every node a copy of every key, and end each time slice after one step."""
     for node in net.nodes.values():
         node.server.monitor.timer = itertools.count(step=10**6).__next__
@@ -28,7 +28,7 @@ def filled(net: Net) -> Net:
 @pytest.mark.parametrize("primary", [0, 2], ids=["sharded", "unsharded"])
 @pytest.mark.parametrize("entry", ["node", "proxy", "cluster client"])
 def test_each_key_is_invalidated_once_by_its_primary(primary: int, entry: str) -> None:
-    net = filled(Net(3, replicas=3, primary=primary))
+    net = filled(RouterNet(3, replicas=3, primary=primary))
     client = (Proxy(net) if entry == "proxy" else net.nodes[1]).client()
     client.session.clustered = entry == "cluster client"
     assert client.run(*INVALIDATE, "STALE", 60_000) == integer(COUNT)
@@ -39,7 +39,7 @@ def test_each_key_is_invalidated_once_by_its_primary(primary: int, entry: str) -
 
 
 def test_an_invalidation_continues_after_its_client_has_disconnected() -> None:
-    net = filled(Net(3))
+    net = filled(RouterNet(3))
     client = net.nodes[1].client()
     client.send(request(*INVALIDATE))
     client.session.closing = True
@@ -48,13 +48,13 @@ def test_an_invalidation_continues_after_its_client_has_disconnected() -> None:
 
 
 def test_an_unreachable_primary_is_an_error() -> None:
-    net = filled(Net(3))
+    net = filled(RouterNet(3))
     del net.nodes[1].wires[3]
     assert net.nodes[1].client().run(*INVALIDATE).startswith(b"-CLUSTERDOWN")
 
 
 def test_the_successor_of_a_failed_primary_finishes_its_part() -> None:
-    net = filled(Net(3, replicas=3))
+    net = filled(RouterNet(3, replicas=3))
     client = net.nodes[1].client()
     client.send(request(*INVALIDATE))
     while len(net.nodes[2].store) > COUNT - COUNT // 6:
@@ -66,7 +66,7 @@ def test_the_successor_of_a_failed_primary_finishes_its_part() -> None:
 
 
 def test_key_permissions_apply_on_all_primaries() -> None:
-    net = filled(Net(3))
+    net = filled(RouterNet(3))
     client = net.nodes[1].client()
     client.raw(b"ACL SETUSER app on nopass +@all ~?\r\nAUTH app x\r\n")
     assert client.run(*INVALIDATE) == integer(10)

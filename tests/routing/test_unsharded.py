@@ -16,7 +16,7 @@ from hypercache.resp.replies import OK, array, bulk, bulks, integer
 from hypercache.slots import slot_of
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 from tests.routing.test_blocked_clients import waiting_net
 
 if TYPE_CHECKING:
@@ -58,8 +58,8 @@ def filled(client: Client) -> Client:
 @pytest.mark.parametrize("name", SESSIONS)
 def test_replies_are_those_of_a_single_node_at_every_node_and_proxy(name: str) -> None:
     requests = requests_of(SESSIONS[name])
-    expected = filled(Net(1).nodes[1].client()).raw(b"".join(requests))
-    net = Net(3, replicas=3, primary=2)
+    expected = filled(RouterNet(1).nodes[1].client()).raw(b"".join(requests))
+    net = RouterNet(3, replicas=3, primary=2)
     for entry in (net.nodes[2], net.nodes[1], Proxy(net)):
         assert filled(entry.client()).raw(b"".join(requests)) == expected
         assert b"".join(map(filled(entry.client()).raw, requests)) == expected
@@ -73,7 +73,7 @@ def test_replies_are_those_of_a_single_node_at_every_node_and_proxy(name: str) -
 def test_transactions_and_scripts_are_forwarded_in_one_message_and_without_python(
     monkeypatch: pytest.MonkeyPatch, entry: str, primary: int, other: str
 ) -> None:
-    net = Net(3, replicas=3, primary=primary)
+    net = RouterNet(3, replicas=3, primary=primary)
     owner = net.view(1).of("default").primaries[slot_of(b"a")]
     node: Any = Proxy(net) if entry == "proxy" else net.nodes[owner % 3 + 1]
     client = node.client()
@@ -88,7 +88,7 @@ def test_transactions_and_scripts_are_forwarded_in_one_message_and_without_pytho
 
 
 def test_transaction_that_reaches_a_former_primary_runs_once_at_the_new_one() -> None:
-    net = Net(3, replicas=3, primary=2)
+    net = RouterNet(3, replicas=3, primary=2)
     net.primary = 3
     net.change(version=2, nodes=[2, 3])
     client = net.nodes[1].client()
@@ -103,11 +103,11 @@ def test_transaction_that_reaches_a_former_primary_runs_once_at_the_new_one() ->
     "arguments", ["9 a", "1 a", "1 a 2 m", "1 a 0 9 GET", "1 a 0 0", "1 a -1 x", "x 0", "0 0 3 hypercache.batch 0 x"]
 )
 def test_malformed_batch_is_refused(arguments: str) -> None:
-    assert b"-ERR " in run_all(Net(1).nodes[1].client(), f"hypercache.batch {arguments}")
+    assert b"-ERR " in run_all(RouterNet(1).nodes[1].client(), f"hypercache.batch {arguments}")
 
 
 def test_command_waits_until_the_primary_knows_that_the_store_is_unsharded() -> None:
-    net = Net(3, replicas=3)
+    net = RouterNet(3, replicas=3)
     keys = net.key_of(2), net.key_of(3)
     net.primary = 2
     net.change(version=2, nodes=[1])
@@ -120,7 +120,7 @@ def test_command_waits_until_the_primary_knows_that_the_store_is_unsharded() -> 
 
 
 def test_flushall_at_the_primary_reaches_the_other_nodes() -> None:
-    net = Net(3, replicas=3, primary=2)
+    net = RouterNet(3, replicas=3, primary=2)
     sharded: Any = net.nodes[3].keyspace.by_index(5)
     sharded.put(b"k", b"v")
     assert net.nodes[2].client().run("FLUSHALL") == OK
@@ -129,14 +129,14 @@ def test_flushall_at_the_primary_reaches_the_other_nodes() -> None:
 
 @pytest.mark.parametrize("entry", [1, 2])
 def test_transaction_does_not_start_if_it_selects_a_store_with_other_primaries(entry: int) -> None:
-    net = Net(3, replicas=3, primary=2)
+    net = RouterNet(3, replicas=3, primary=2)
     reply = run_all(net.nodes[entry].client(), "MULTI; SET a 1; SELECT 5; SET a 1; EXEC")
     assert b"-EXECABORT Transaction discarded because of: store 'db5' has other primaries" in reply
     assert not len(net.nodes[2].store)
 
 
 def test_watched_key_of_a_store_with_other_primaries_is_not_compared_with_a_replica() -> None:
-    net = Net(3, replicas=3, primary=2)
+    net = RouterNet(3, replicas=3, primary=2)
     client = net.nodes[2].client()
     session = f"SELECT 5; WATCH {net.key_of(3).decode()}; SELECT 0; MULTI; SET a 1; EXEC"
     assert b"-ERR keys of another store are watched" in run_all(client, session)
@@ -167,7 +167,7 @@ def test_node_without_a_primary_closes_its_connections_even_if_they_are_blocked(
 
 @pytest.mark.parametrize("ending", ["the script ends", "the primary dies"])
 def test_other_nodes_are_busy_while_the_primary_is(monkeypatch: pytest.MonkeyPatch, ending: str) -> None:
-    net = Net(3, replicas=3, primary=2)
+    net = RouterNet(3, replicas=3, primary=2)
     primary, client, sharded = net.nodes[2].server, net.nodes[1].client(), net.nodes[1].client()
     sharded.run("SELECT", 5)
     net.nodes[1].server.scheduler.clock = net.clock
@@ -187,7 +187,7 @@ ADVICE = b"HYPERCACHE.STORE SET default SHARDING off"
 
 @pytest.mark.parametrize("command", ["KEYS *", "KEYS {*}", "SCAN 0", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"])
 def test_whole_store_command_on_a_sharded_store_fails_and_names_the_way_out(command: str) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = filled(net.nodes[1].client())
     script = "return redis.call(unpack(ARGV))"
     assert ADVICE in client.run("EVAL", script, 0, *command.split())
@@ -197,7 +197,7 @@ def test_whole_store_command_on_a_sharded_store_fails_and_names_the_way_out(comm
 
 
 def test_patterns_and_undeclared_keys_on_a_sharded_store_name_the_way_out() -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = filled(net.nodes[1].client())
     assert ADVICE in client.run("SORT", "list", "BY", "*")
     assert ADVICE in client.run("EVAL", "return redis.call('SORT', KEYS[1], 'GET', '*')", 1, "list")
@@ -205,7 +205,7 @@ def test_patterns_and_undeclared_keys_on_a_sharded_store_name_the_way_out() -> N
 
 
 def test_script_may_list_the_keys_of_its_own_hash_tag_on_a_sharded_store() -> None:
-    client = Net(3).nodes[1].client()
+    client = RouterNet(3).nodes[1].client()
     client.run("SET", "job:{t}:1", 1)
     assert client.run("EVAL", "return redis.call('KEYS', 'job:{t}:*')", 1, "{t}") == bulks([b"job:{t}:1"])
     scan = "return redis.call('SCAN', 0, 'MATCH', 'job:{t}:*', 'COUNT', 1000)"
@@ -216,6 +216,6 @@ def test_script_may_list_the_keys_of_its_own_hash_tag_on_a_sharded_store() -> No
     ("session", "value"), [("MULTI; FLUSHDB; EXEC", b"$-1\r\n"), ("SELECT 1; MULTI; SELECT 0; INCR a; EXEC", bulk(b"2"))]
 )
 def test_near_cache_does_not_hide_a_transaction_that_writes_unlisted_keys(session: str, value: bytes) -> None:
-    client = filled(Proxy(Net(3, replicas=3, primary=2), near=1 << 20).client())
+    client = filled(Proxy(RouterNet(3, replicas=3, primary=2), near=1 << 20).client())
     assert run_all(client, "GET a") == run_all(client, "GET a") == bulk(b"1")
     assert run_all(client, f"{session}; GET a").endswith(value)

@@ -11,7 +11,7 @@ from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,14 +43,14 @@ class WriteGate:
         self.room.wait(lambda: self.open > 0, done, size=size, until=until)
 
 
-def write_gate(net: Net, timeout: float = 1000.0) -> WriteGate:
+def write_gate(net: RouterNet, timeout: float = 1000.0) -> WriteGate:
     store = net.nodes[2].store
     store.guard = store.pressure = gate = WriteGate(net.clock, timeout)
     return gate
 
 
 def test_remote_client_waits_longer_than_the_forward_timeout() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     gate = write_gate(net)
     client = net.nodes[1].client()
@@ -64,7 +64,7 @@ def test_remote_client_waits_longer_than_the_forward_timeout() -> None:
 
 
 def test_remote_client_gets_the_reason_for_a_refused_write() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     write_gate(net, timeout=12.0)
     client = net.nodes[1].client()
     before = net.clock.seconds()
@@ -74,7 +74,7 @@ def test_remote_client_gets_the_reason_for_a_refused_write() -> None:
 
 
 def test_blocked_write_is_not_retried_forever() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     gate = write_gate(net)
     client = net.nodes[1].client()
     client.send(request("SET", net.key_of(2), "v"))
@@ -86,7 +86,7 @@ def test_blocked_write_is_not_retried_forever() -> None:
 
 
 def test_nothing_overtakes_a_blocked_large_command() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key = net.key_of(2)
     gate = write_gate(net)
     client = net.nodes[1].client()
@@ -110,7 +110,7 @@ class Everything:
 
 
 def test_nothing_overtakes_a_blocked_command_whose_slot_moved_away_and_back() -> None:
-    net = Net(2, replicas=2)
+    net = RouterNet(2, replicas=2)
     node = net.nodes[2]
     gate = write_gate(net)
     node.store.source = Everything()
@@ -141,7 +141,7 @@ class Handover:
 
 @pytest.mark.parametrize("asked", [1, 2])
 def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(asked: int) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     late, key = net.key_of(2), net.key_of(2, 1)
     handover: Any = Handover(late)
     net.nodes[2].router._handover = handover
@@ -155,7 +155,7 @@ def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(aske
 
 
 def test_a_command_that_has_waited_checks_for_a_stall_before_it_runs() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     key, node = net.key_of(2), net.nodes[2]
     handover: Any = Handover(key)
     node.router._handover = handover

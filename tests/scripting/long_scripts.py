@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,7 +48,7 @@ def make_busy(node: Node) -> Node:
 
 def busy_node() -> Node:
     """Return a standalone node that suspends its scripts."""
-    return make_busy(Net(1).nodes[1])
+    return make_busy(RouterNet(1).nodes[1])
 
 
 def turn(node: Node, count: int = 1) -> None:

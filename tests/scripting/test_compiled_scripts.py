@@ -11,7 +11,7 @@ from hypercache.limits import SCRIPTS_EVALUATED_MAX_COUNT
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from tests.resp.cluster_state import AgreedLibraries
 from tests.resp.exchange import EngineClient, request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 from tests.scripting.long_scripts import ENDLESS, LONG, busy_node, finish, make_busy, turn
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason="there is no compiled core")
@@ -104,7 +104,7 @@ def test_endless_script_can_be_killed_unless_it_has_written() -> None:
 
 
 def test_a_script_runs_where_its_keys_are() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     digests = {node: load(net.nodes[node].client(), COUNT) for node in net.nodes}
     for node in net.nodes:
         make_busy(net.nodes[node])

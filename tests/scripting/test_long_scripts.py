@@ -15,7 +15,7 @@ from hypercache.resp.replies import NIL2, OK, bulk, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.roles.process.script_stop import finish_script
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 from tests.scripting.long_scripts import ENDLESS, LONG, busy_node, finish, make_busy, turn
 
 BUSY = b"-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n"
@@ -170,7 +170,7 @@ def test_no_script_starts_at_the_end_of_shutdown() -> None:
 
 @pytest.mark.parametrize("way", ["alone", "many arguments", "transaction", "forwarded"])
 def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: str) -> None:
-    net = Net(2 if way == "forwarded" else 1)
+    net = RouterNet(2 if way == "forwarded" else 1)
     node = make_busy(net.nodes[1])
     observed, client = node.server.monitor, net.nodes[len(net.nodes)].client()
     for each in net.nodes.values():
@@ -208,7 +208,7 @@ def test_transaction_with_a_long_script_stays_atomic() -> None:
 
 
 def test_forwarded_commands_wait_for_the_script() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     node = make_busy(net.nodes[1])
     key = net.key_of(1)
     one, other = node.client(), net.nodes[2].client()
@@ -220,7 +220,7 @@ def test_forwarded_commands_wait_for_the_script() -> None:
 
 @pytest.mark.parametrize("is_script", [False, True])
 def test_commands_that_waited_for_a_script_are_routed_again(is_script: bool) -> None:
-    net = Net(2, replicas=2)
+    net = RouterNet(2, replicas=2)
     node, other = make_busy(net.nodes[1]), net.nodes[2]
     key = net.key_of(1)
     one, two, three = node.client(), node.client(), other.client()
@@ -269,7 +269,7 @@ def test_script_changes_are_reported_together() -> None:
 
 @pytest.mark.parametrize("asked", [1, 2])
 def test_script_kill_works_from_any_node(asked: int) -> None:
-    net = Net(2)
+    net = RouterNet(2)
     node = make_busy(net.nodes[1])
     client = net.nodes[2].client()
     client.send(request("EVAL", ENDLESS, 1, net.key_of(1)))

@@ -9,7 +9,7 @@ import pytest
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 SET = "redis.call('set', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])"
 COUNT = "return redis.call('incr', KEYS[1])"
@@ -22,7 +22,7 @@ def digest(script: str) -> str:
 
 @pytest.mark.parametrize("proxied", [False, True])
 def test_a_script_runs_at_the_primary_of_its_keys(proxied: bool) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = Proxy(net).client() if proxied else net.nodes[1].client()
     for node in net.nodes:
         key = net.key_of(node)
@@ -34,7 +34,7 @@ def test_a_script_runs_at_the_primary_of_its_keys(proxied: bool) -> None:
 
 @pytest.mark.parametrize("proxied", [False, True])
 def test_script_cached_on_one_node_runs_on_all(proxied: bool) -> None:
-    net = Net(3)
+    net = RouterNet(3)
     client = Proxy(net).client() if proxied else net.nodes[1].client()
     assert net.nodes[2].client().run("SCRIPT", "LOAD", COUNT) == bulk(digest(COUNT).encode())
     net.nodes[3].client().run("EVAL", "return 7", 0)
@@ -48,7 +48,7 @@ def test_script_cached_on_one_node_runs_on_all(proxied: bool) -> None:
 
 
 def test_script_loaded_after_a_miss_is_found() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client = net.nodes[1].client()
     assert client.run("EVALSHA", digest(COUNT), 1, net.key_of(1)) == NO_SCRIPT
     assert client.run("SCRIPT", "EXISTS", digest(COUNT)) == b"*1\r\n:0\r\n"
@@ -58,7 +58,7 @@ def test_script_loaded_after_a_miss_is_found() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_a_transaction_may_call_scripts_that_another_node_knows(nodes: int) -> None:
-    net = Net(nodes)
+    net = RouterNet(nodes)
     net.nodes[nodes].client().run("SCRIPT", "LOAD", COUNT)
     client = net.nodes[1].client()
     for node in net.nodes:
@@ -74,7 +74,7 @@ def test_a_transaction_may_call_scripts_that_another_node_knows(nodes: int) -> N
 
 
 def test_undeclared_keys_must_be_local_and_with_a_shebang_in_the_same_slot() -> None:
-    net = Net(2)
+    net = RouterNet(2)
     client = net.nodes[1].client()
     read = "return redis.call('get', ARGV[1])"
     assert client.run("EVAL", read, 1, net.key_of(1), net.key_of(1, 1)) == NIL2
@@ -84,7 +84,7 @@ def test_undeclared_keys_must_be_local_and_with_a_shebang_in_the_same_slot() -> 
 
 
 def test_script_of_a_cluster_client_sees_only_local_keys_and_cannot_flush() -> None:
-    net = Net(2, replicas=2)
+    net = RouterNet(2, replicas=2)
     client = net.nodes[1].client()
     for node in net.nodes:
         client.run("SET", net.key_of(node), "v")

@@ -21,7 +21,7 @@ from hypercache.wire.extension import Trace, encode_extended
 from hypercache.wire.messages import Command, CommandReply, GenericError, Heartbeat, KeepAlive, ReplicateData
 from tests.net.peers.stubs import extend, linked, peer_factory
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -51,7 +51,7 @@ class Served:
     layers: Sequence[Any] = ()
 
     def __init__(self) -> None:
-        self.net = Net(1)
+        self.net = RouterNet(1)
         self.node: Node = self.net.nodes[1]
         self.factory = peer_factory(self.node.handler, clock=self.net.clock, layers=self.layers)  # type: ignore[arg-type]
         self.factory.wall = self.net.wall

@@ -24,7 +24,7 @@ from hypercache.wire.seals import SEAL_BYTES, Sealer, Unsealer
 from tests.net.peers.stubs import MAX_FRAME, RemotePeer, extend, hello, peer_factory
 from tests.net.sockets import Sockets, plain_and_tls, until
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from hypercache.net.reactor.epoll import EpollReactor
@@ -73,7 +73,7 @@ class Linked:
 
 
 async def linked(sockets: Sockets, epoll_loop: EpollReactor, *, sealed: bool = False) -> Linked:
-    node = Net(1).nodes[1]
+    node = RouterNet(1).nodes[1]
     node.keyspace.advance(int(time.time() * 1000))
     node.handler.reply_budget = ReplyBudget(epoll_loop)
     factory = peer_factory(node.handler, clock=epoll_loop)  # type: ignore[arg-type]

@@ -11,7 +11,7 @@ from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
 from tests.cluster.nodes import GivenRing
 from tests.resp.exchange import request
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -247,9 +247,9 @@ class Waiting:
 
 
 @pytest.fixture
-def routed() -> tuple[Net, bytes, bytes, Any]:
+def routed() -> tuple[RouterNet, bytes, bytes, Any]:
     """Return a two-node network, a key of node 2 that is in handover, one that is served, and the handover."""
-    net = Net(2)
+    net = RouterNet(2)
     late, there = net.key_of(2), net.key_of(2, 1)
     waiting: Any = Waiting(late)
     net.nodes[2].router._handover = waiting

@@ -11,7 +11,7 @@ from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode, client_of
 from tests.resp.client_port import Door
 from tests.resp.exchange import NOW_MS, EngineClient
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 
 REFUSED = b"-ERR SWAPDB is not allowed in cluster mode"
 
@@ -65,7 +65,7 @@ def test_invalid_db_index_is_refused() -> None:
 
 
 def test_swapdb_is_refused_in_a_cluster() -> None:
-    assert Net(2).nodes[1].client().run("SWAPDB", 0, 1).startswith(REFUSED)
+    assert RouterNet(2).nodes[1].client().run("SWAPDB", 0, 1).startswith(REFUSED)
 
 
 def test_swapdb_survives_a_restart() -> None:

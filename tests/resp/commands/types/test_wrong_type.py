@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.resp.commands.cluster.near_get import near_get
 from tests.resp.exchange import EngineClient
-from tests.routing.routes import Net
+from tests.routing.routes import RouterNet
 from tests.store.counters import Counter
 
 WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
@@ -41,7 +41,7 @@ def test_copy_is_independent_and_rename_keeps_the_value() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_scan_returns_the_keys_of_a_type(nodes: int) -> None:
-    net = Net(nodes)
+    net = RouterNet(nodes)
     client = net.nodes[1].client()
     for number, node in net.nodes.items():
         client.run("set", net.key_of(number), "v")
