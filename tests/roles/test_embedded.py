@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 from hypercache import Node
 from hypercache.client.connection import Connection
 from hypercache.errors import CommandError, ConfigurationError, LinkLostError
+from hypercache.limits import WORK_AT_ONCE_BYTES
 from tests.conftest import PATIENCE_SECONDS
 
 
@@ -157,3 +158,18 @@ async def test_blocking_command_delays_no_other_and_uses_the_selected_store(make
     await node.execute("SELECT", 0)
     await node.execute("RPUSH", "jobs", "other")
     assert await node.execute("BLPOP", "jobs", 0) == [b"jobs", b"other"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_incremental_reads_of_a_raft_store_get_their_replies(tmp_path):
+    value = b"\x01" * (WORK_AT_ONCE_BYTES + 1)
+    node = Node({"node.data_dir": str(tmp_path)})
+    await node.start()
+    try:
+        await node.execute("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft")
+        await node.execute("SELECT", "jobs")
+        await node.execute("SET", "key", value)
+        assert await node.execute("BITCOUNT", "key") == len(value)
+        assert await node.execute("GETRANGE", "key", 0, -1) == value
+    finally:
+        await node.stop()

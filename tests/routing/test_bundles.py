@@ -12,8 +12,9 @@ from unittest.mock import Mock
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import FORWARD_TIMEOUT_SECONDS
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS, WORK_AT_ONCE_BYTES
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.replies import OK, bulk, integer
 from tests.resp.exchange import NOW_MS, request
 from tests.routing.routes import LATENCY_SECONDS, RouterNet
@@ -180,6 +181,19 @@ def test_batch_that_ends_before_its_first_remote_command_completes(served: Serve
     served.turn()
     served.turn()
     assert caller.received() == OK * 3 + integer(1)
+
+
+@pytest.mark.parametrize("notifies", [False, True])
+def test_incremental_local_command_in_a_batch_gets_its_reply(served: ServedNode, notifies: bool) -> None:
+    served.node.server.local.steps = StepScheduler(served.net.clock, served.net.clock.seconds)
+    served.node.store.events = Mock() if notifies else None
+    caller = served.call()
+    here, there = served.net.key_of(1), served.net.key_of(2)
+    caller.send(request("SETBIT", here, 8 * WORK_AT_ONCE_BYTES, 1))
+    served.turn()
+    caller.send(request("INCR", there) + request("BITCOUNT", here) + request("DEL", here))
+    served.turn()
+    assert caller.received() == integer(0) + integer(1) * 3
 
 
 def test_reads_and_writes_use_separate_batches(served: ServedNode) -> None:

@@ -754,7 +754,7 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
     cdef bytes text
     if engine.table.notifies or (engine.table.readable and not core.only_reads[request.op]) or not engine.execute(request, out):
         core.has_called = True
-        call = engine.python_engine.call_here
+        call = engine.python_engine.call_at_once
         if engine.table.guarded:
             call = engine.router.bounded(engine.session, call)
         reply = call(core.entries[request.op], engine.list_of(request))

@@ -203,6 +203,10 @@ class Executor:
         """Run a data command that the router assigned to this node. `Engine` counts it with its batch."""
         return call_here(self._session, entry, request)
 
+    def call_at_once(self, entry: Command, request: list[bytes]) -> bytes:
+        """Like `call_here`, for a batch of the compiled core, which cannot wait: an incremental command runs in one step."""
+        return call_here(self._session, entry, request, may_defer=False)
+
     def _execute_watched(self, request: list[bytes]) -> bytes | None:
         """Run one command, and record it if it is traced."""
         session = self._session

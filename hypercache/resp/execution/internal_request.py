@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 
-def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
-    """Run a data command locally. The caller counts it. Raises ComesLaterError if it has to wait."""
+def call_here(session: Session, entry: Command, request: list[bytes], may_defer: bool = True) -> bytes:
+    """Run a data command locally. The caller counts it. Raises DeferredReplyError if it has to wait."""
     if session.server.scheduler.suspended:
         # Resubmit, because its keys may move while the script is suspended.
         raise DeferredReplyError(lambda done: session.server.scheduler.after(partial(submit, session, request, done)))
@@ -29,12 +29,12 @@ def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
         return error(OUT_OF_MEMORY)
     if session.server.admission.refuses_writes and "write" in entry.flags:
         return error(session.server.admission.write_refusal)
-    session.current_request = request
+    session.current_request = request if may_defer else None
     return finish_call(session, call(session, entry, request))
 
 
 def finish_call(session: Session, reply: bytes | None) -> bytes:
-    """Serve the clients that a command has unblocked, and return its reply. Raises ComesLaterError if it has none yet."""
+    """Serve the clients that a command has unblocked, and return its reply. Raises DeferredReplyError if it has none yet."""
     if reply is None:
         start, session.later = session.later, None
         assert start is not None, "a command without a reply must defer it"
