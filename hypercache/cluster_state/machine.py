@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from hypercache.cluster_state.apply import apply_configuration, apply_encoded
 from hypercache.cluster_state.commands import encode_outcome
 from hypercache.cluster_state.state import ControlState, decode_state, encode_state
 from hypercache.listeners import Listeners
-
-if TYPE_CHECKING:
-    pass
 
 
 class ControlMachine:

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View
-
-if TYPE_CHECKING:
-    pass
 
 
 class FullMesh:

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState, Member
     from hypercache.cluster_state.state import RingMember as StatedMember
 
-    Subscriber = Callable[[View, View], object]
     _Tables = dict[tuple[tuple[StatedMember, ...], int, int], SlotTable]
     _Placement = tuple[SlotTable, SlotTable | None, bool]
     """A current and a pending table, and whether the store is exclusive (`View.exclusive`)."""
