@@ -118,6 +118,7 @@ def _services(
     ports, port, consensus = env.ports, cluster.port, cluster.consensus
 
     async def open_client_ports() -> None:
+        data.persistence.begin_loading()
         await ports.listen("resp", server.clients)
         await ports.listen_for_cluster_clients(RedisClusterFactory(server.clients), port.withdraw_cluster_client_address)
 

@@ -6,7 +6,7 @@ import os
 import socket
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.protocol import Factory, Protocol
 
 from hypercache.client.command_info import CommandInfo, as_bytes
@@ -60,6 +60,7 @@ class Node(Commands):
         self._overrides = dict(settings or {})
         self._config = os.fspath(config) if config is not None else None
         self._service: NodeService | None = None
+        self._stopping = DeferredLock()
         self._shared: _LocalConnection | None = None
         # Idle connections for blocking commands. Each runs one command at a time, so that it blocks no others.
         self._idle: list[_LocalConnection] = []
@@ -109,8 +110,11 @@ class Node(Commands):
             raise
 
     def stop(self) -> Deferred[None]:
-        """Stop gracefully: hand over the slots, send pending replies and flush writes to disk."""
-        return ensureDeferred(self._stop())
+        """Stop gracefully: hand over the slots, send pending replies and flush writes to disk.
+
+        If the node is stopping already, after SHUTDOWN for example, this waits for that stop.
+        """
+        return self._stopping.run(self._stop)
 
     async def _stop(self) -> None:
         service, self._service = self._service, None

@@ -70,6 +70,9 @@ class StorePersistence(Persistence, LocalLog, Protocol):
     def discards_at_stop(self) -> bool:
         """Whether the node stops by SHUTDOWN NOSAVE."""
 
+    def begin_loading(self) -> None:
+        """Refuse data commands until `start` has loaded the stores."""
+
     def start(self) -> Deferred[None]:
         """Load the stores, and then persist their changes."""
 

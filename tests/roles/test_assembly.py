@@ -6,10 +6,12 @@ from pkgutil import resolve_name
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache import Node
 from hypercache.cluster_state.state import ControlState
+from hypercache.errors import CommandError
 from hypercache.former_names.attributes import ATTRIBUTES
 from tests.roles.opened_node import OpenedNode
 
@@ -122,3 +124,33 @@ async def test_a_stop_while_the_stores_load_changes_no_file(tmp_path, monkeypatc
     count = await node.execute("DBSIZE")
     await node.stop()
     assert count == 40
+
+
+@pytest.mark.parametrize("command", ["SET key value", "GET key", "SAVE", "BGSAVE", "BGREWRITEAOF"])
+@pytest_twisted.ensureDeferred
+async def test_clients_get_loading_as_soon_as_their_port_is_open(tmp_path, monkeypatch, command):
+    # Opening the second client port can wait for another node to release it.
+    released = Deferred()
+    monkeypatch.setattr("hypercache.roles.wiring.ports.Ports.listen_for_cluster_clients", lambda *_: released)
+    node = Node({"node.data_dir": str(tmp_path), "persistence.mode": "log"})
+    started = node.start()
+    try:
+        with pytest.raises(CommandError, match="LOADING"):
+            await node.execute(*command.split())
+    finally:
+        released.callback(None)
+        await started
+        await node.stop()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_second_stop_waits_until_the_first_has_saved_the_stores(tmp_path):
+    node = Node({"node.data_dir": str(tmp_path), "persistence.mode": "snapshot"})
+    await node.start()
+    await node.execute("SET", "key", "value")
+    persistence = node._running.persistence
+    first = node.stop()
+    await node.stop()
+    saves = persistence.stats()["rdb_saves"]
+    await first
+    assert saves == 1

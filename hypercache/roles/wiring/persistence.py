@@ -26,6 +26,7 @@ from hypercache.persistence.stores.segments import ALWAYS, FSYNC, StoreSegments
 from hypercache.persistence.stores.synced_epochs import SyncedEpochs
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.stores import RefusingLog
+from hypercache.resp.commands.server.save import LOADING
 from hypercache.roles.process.tuning import report_failure
 
 if TYPE_CHECKING:
@@ -40,7 +41,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _MANIFEST_NAME: Final = f"{STORES_DIRECTORY}.json"
-LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
 _PROGRESS_SECONDS: Final = 5.0
 _REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
 _PERSISTENT_MODES: Final = ("snapshot", "log")
@@ -114,6 +114,11 @@ class LocalPersistence:
 
     # Start
 
+    def begin_loading(self) -> None:
+        """Reply `LOADING` to clients until `start` has loaded the stores. An earlier write would never reach the disk."""
+        if self.loading:
+            self._keyspace.begin_loading(RefusingLog(LOADING))
+
     def start(self) -> Deferred[None]:
         """Load the saved data. Clients get `LOADING` meanwhile.
 
@@ -127,7 +132,7 @@ class LocalPersistence:
             return maybeDeferred(_as_storage_error, self._move_unused_files)
         loaded: Deferred[None] = Deferred()
         self._load_began = self._load_logged_at = self._timer()
-        self._keyspace.begin_loading(RefusingLog(LOADING))
+        self.begin_loading()
 
         def begin() -> None:
             disk = self._make_disk(self._directory)
@@ -323,7 +328,9 @@ class LocalPersistence:
 
     @property
     def fault(self) -> str:
-        """Why a snapshot cannot start now: it requires a new log segment, and the disk is full. Otherwise empty."""
+        """Why a snapshot cannot start now: the stores are loading, or the disk is full. Otherwise empty."""
+        if self.loading:
+            return LOADING
         return self._log.fault if self._log is not None and self._log.full else ""
 
     @property

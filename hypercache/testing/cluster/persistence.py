@@ -30,6 +30,9 @@ class SimulatedPersistence:
         self._host = host
         self._clock = clock
 
+    def begin_loading(self) -> None:
+        """Do nothing: a simulated node opens its ports and loads in one step."""
+
     def start(self) -> Deferred[None]:
         """Load the stores."""
         node = self._host.node

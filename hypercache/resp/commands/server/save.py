@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 _GROUP: Final = "server"
 _ADMIN: Final = "admin noscript"
 _RUNNING: Final = "ERR Background save already in progress"
+LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
 
 
 class Persistence(Protocol):
@@ -34,7 +35,7 @@ class Persistence(Protocol):
 
     @property
     def fault(self) -> str:
-        """The reason why a snapshot cannot start now, or ""."""
+        """The reason why a snapshot cannot start now, such as `LOADING`, or ""."""
 
     @property
     def last_save_ms(self) -> int:
@@ -63,7 +64,7 @@ def _ready_to_save(session: Session, *modes: str) -> Persistence:
     """Like `_saving`, but also raises CommandError if a snapshot cannot start now."""
     saving = _saving(session, *modes)
     if saving.fault:
-        raise CommandError(f"ERR {saving.fault}")
+        raise CommandError(LOADING if saving.fault == LOADING else f"ERR {saving.fault}")
     return saving
 
 
