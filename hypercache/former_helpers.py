@@ -18,15 +18,20 @@ from hypercache.persistence.stores.records import StoreReader
 from hypercache.resp import built_in_commands
 from hypercache.resp.metadata import traits
 from hypercache.resp.metadata.tips import tips_of
+from hypercache.resp.replies import request_parts
 from hypercache.resp.reply_scanner import split_replies
+from hypercache.ring import NO_NODE
 from hypercache.roles.process.fd_limits import clients_that_fit
 from hypercache.roles.wiring.client_port import hold_script_changes, script_environment
 from hypercache.roles.wiring.consensus import RaftWiring, control_plane_on_disk
+from hypercache.routing.forwarding import CommandTask
+from hypercache.slots import slot_of
+from hypercache.wire.messages import CommandReply
 from hypercache.wire.tracing import span_id, trace_id
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from OpenSSL import SSL
     from twisted.internet.interfaces import IReactorTime
@@ -36,12 +41,16 @@ if TYPE_CHECKING:
     from hypercache.changes.version_vectors import Resolver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config.sections import TLSSettings
+    from hypercache.errors import RequestError
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tls.context import Certificates
     from hypercache.persistence.disk import Disk
     from hypercache.persistence.identity import Identity
+    from hypercache.resp.table import Command
     from hypercache.roles.wiring.sharding import ShardingWiring
+    from hypercache.routing.pending_batch import PendingBatch
     from hypercache.store import EvictionPolicy, Keyspace
+    from hypercache.wire import Message
     from hypercache.wire.extension import Trace
     from hypercache.wire.messages import QuorumRecord
 
@@ -144,3 +153,47 @@ def are_replies(data: bytes, count: int) -> bool:
     except MalformedMessageError:
         return False
     return True
+
+
+def spread(entries: Iterable[Command], requests: Iterable[list[bytes]], primaries: Sequence[int]) -> dict[int, list[int]] | None:
+    """Return the indexes of each primary's commands; None unless each command has one key, whose slot has a primary."""
+    by_node: dict[int, list[int]] = {}
+    for index, (entry, request) in enumerate(zip(entries, requests, strict=True)):
+        node = primaries[slot_of(request[entry.only_key])] if entry.only_key else NO_NODE
+        by_node.setdefault(node, []).append(index)
+    return None if NO_NODE in by_node else by_node
+
+
+class ForwardedBatch:
+    """The commands of a batch that are at ``indexes``, and go to one node."""
+
+    def __init__(
+        self,
+        session: resp.Session,
+        entries: Sequence[Command],
+        requests: Sequence[list[bytes]],
+        pending: PendingBatch,
+        indexes: Sequence[int],
+    ) -> None:
+        self.session = session
+        self.indexes = indexes
+        self._entries = entries
+        self._requests = requests
+        self._pending = pending
+
+    def commands(self) -> bytes:
+        """Return the commands encoded as RESP."""
+        return b"".join(part for index in self.indexes for part in request_parts(self._requests[index]))
+
+    def tasks(self) -> list[CommandTask]:
+        """Return the commands as individual tasks."""
+        return [CommandTask(self._entries[index], self._requests[index], self._pending, index) for index in self.indexes]
+
+    def deliver(self, response: Message | RequestError) -> bool:
+        """Deliver the replies. Return False, with no effect, if one is missing or looks like an error."""
+        count = len(self.indexes)
+        if not isinstance(response, CommandReply) or b"\n-" in b"\n" + response.replies or not are_replies(response.replies, count):
+            return False
+        for index, reply in zip(self.indexes, split_replies(response.replies, count), strict=True):
+            self._pending.put(index, reply)
+        return True

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from functools import wraps
+from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.listeners import Listeners
+
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from types import ModuleType
 
 
@@ -26,12 +28,12 @@ def _add_holds(module: ModuleType) -> None:
     module.Feed.holds = property(read, assign)
 
 
-def _accept_make_feed(module: ModuleType) -> None:
-    """``RingReplicator(make_feed=...)`` took a factory that has no argument for the recipient."""
+def _adapt_replicator(module: ModuleType) -> None:
+    """``RingReplicator(make_feed=...)`` took a factory that has no argument for the recipient, and `Ring.changed` was a list."""
     current = module.RingReplicator.__init__
 
     @wraps(current)
-    def initialize(*arguments: Any, make_feed: Any = None, **named: Any) -> None:
+    def initialize(self: Any, keyspace: Any, changes: Any, ring: Any, *, make_feed: Any = None, **named: Any) -> None:
         def new_feed(extended: bool, recipient: Any) -> Any:
             feed = make_feed(extended)
             feed.recipient, feed.framer.reference_to = recipient, recipient.reference_to
@@ -39,7 +41,9 @@ def _accept_make_feed(module: ModuleType) -> None:
 
         if make_feed is not None:
             named["new_feed"] = new_feed
-        current(*arguments, **named)
+        if not isinstance(ring.changed, Listeners):
+            ring.changed = Listeners(ring.changed)
+        current(self, keyspace, changes, ring, **named)
 
     module.RingReplicator.__init__ = initialize
 
@@ -72,10 +76,83 @@ def _add_everywhere(module: ModuleType) -> None:
     vars(module).update(command=command, EVERYWHERE=names)
 
 
+def _set_notification_clocks(module: ModuleType) -> None:
+    """``connect_notifications`` gave its clock to the server context, which had no argument for one."""
+    current = module.connect_notifications
+
+    @wraps(current)
+    def connect(server: Any, cluster_port: Any, barrier: Any, clock: Any, *arguments: Any, **named: Any) -> Any:
+        server.trackers.clock = server.channels.clock = clock
+        return current(server, cluster_port, barrier, clock, *arguments, **named)
+
+    vars(module).update(connect_notifications=connect)
+
+
+def _accept_start_method(module: ModuleType) -> None:
+    """A subclass of ``Role`` started all its parts in ``_start``, and stopped them in ``stopService``."""
+    current = module.Role.services.func
+
+    @wraps(current)
+    def services(role: Any) -> Any:
+        if type(role)._services is module.Role._services and hasattr(role, "_start"):
+            return module.OrderedServices(role.name, module.Step("role", role._start))
+        return current(role)
+
+    module.Role.services = cached_property(services)
+    module.Role.services.__set_name__(module.Role, "services")
+
+
+def _add_serve_near(module: ModuleType) -> None:
+    """``ProxyReads.serve_near`` put the replies into a pending batch."""
+
+    def serve_near(self: Any, session: Any, entries: Any, requests: Any, pending: Any) -> bool:
+        replies = self.near_replies(session, entries, requests)
+        for index, reply in enumerate(replies or ()):
+            pending.put(index, reply)
+        return replies is not None
+
+    module.ProxyReads.serve_near = serve_near
+
+
+def _add_batch_replies(module: ModuleType) -> None:
+    """``PendingBatch`` took several replies at once, or all of them concatenated."""
+
+    def put_some(self: Any, indexes: Sequence[int], replies: Sequence[bytes]) -> None:
+        for index, reply in zip(indexes, replies, strict=True):
+            self.put(index, reply)
+
+    def put_all(self: Any, replies: bytes) -> None:
+        self._replies, self._missing = replies, 0
+        if self._settled:
+            self._done(replies)
+
+    module.PendingBatch.put_some, module.PendingBatch.put_all = put_some, put_all
+
+
+def _add_send_batch(module: ModuleType) -> None:
+    """``Forwarding`` had a method for a `hypercache.former_helpers.ForwardedBatch`."""
+
+    def send_forwarded_batch(self: Any, node: int, forwarded_batch: Any) -> None:
+        self.send(node, forwarded_batch.session, forwarded_batch.tasks())
+
+    module.Forwarding.send_forwarded_batch = send_forwarded_batch
+
+
+def _add_batches(module: ModuleType) -> None:
+    """``ProxyRouter.batches`` was None if ``reads`` held the reads in flight, as it now always does."""
+    module.ProxyRouter.batches = None
+
+
 ADAPTERS: Final = {
+    "proxy.reads": _add_serve_near,
+    "proxy.router": _add_batches,
     "replication.stream.feed": _add_holds,
-    "replication.stream.replicator": _accept_make_feed,
+    "replication.stream.replicator": _adapt_replicator,
     "resp.table": _add_everywhere,
+    "roles.role": _accept_start_method,
+    "roles.wiring.notifications": _set_notification_clocks,
+    "routing.forwarding": _add_send_batch,
+    "routing.pending_batch": _add_batch_replies,
     "storage_tier.write_behind.backfill": _default_backfill_progress,
 }
 """By module, the function that adapts it when it has been loaded."""

@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.former_names.adapters import ADAPTERS
 from hypercache.former_names.attributes import ATTRIBUTES
+from hypercache.former_names.callbacks import CALLBACKS
 from hypercache.former_names.members import RENAMED
 from hypercache.former_names.parameters import PARAMETERS
+from hypercache.listeners import Listeners
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from types import ModuleType
 
-WITH_ALIASES: Final = frozenset(f"hypercache.{name}" for name in (*RENAMED, *ATTRIBUTES, *PARAMETERS, *ADAPTERS))
+WITH_ALIASES: Final = frozenset(f"hypercache.{name}" for name in (*RENAMED, *ATTRIBUTES, *PARAMETERS, *CALLBACKS, *ADAPTERS))
 """The modules that need `add_aliases`."""
 
 
@@ -54,10 +56,27 @@ def add_aliases(module: ModuleType) -> None:
         for former, current in attributes.items():
             alias = MethodAlias if callable(getattr(owner, current, None)) else AttributeAlias
             setattr(owner, former, alias(current, parameters.get(f"{class_name}.{former}")))
+    for class_name, callbacks in CALLBACKS.get(name, {}).items():
+        for callback in callbacks:
+            _make_assignable(getattr(module, class_name), callback)
     if name in ADAPTERS:
         ADAPTERS[name](module)
     if renamed:
         _add_lookup(module, renamed, parameters)
+
+
+def _make_assignable(owner: type, name: str) -> None:
+    """Make an attribute turn an assigned function or list into `Listeners`. Reading it runs no Python code."""
+    storage = f"_{name}_listeners"
+    if slot := vars(owner).get(name):
+        setattr(owner, storage, slot)
+
+    def assign(instance: object, value: Any) -> None:
+        if not isinstance(value, Listeners):
+            value = Listeners([value] if callable(value) else value)
+        setattr(instance, storage, value)
+
+    setattr(owner, name, property(attrgetter(storage), assign))
 
 
 def _add_lookup(module: ModuleType, renamed: Mapping[str, str], parameters: Mapping[str, Mapping[str, str]]) -> None:

@@ -76,6 +76,7 @@ ATTRIBUTES: Final = {
         "ControlState": {"shown": "format_nodes"},
         "Member": {"is_level": "is_in_sync", "level_boot": "synced_boot", "lives": "is_alive", "said_vnodes": "configured_vnodes"},
     },
+    "former_helpers": {"ForwardedBatch": {"answered": "deliver", "pieces": "tasks", "places": "indexes"}},
     "net.layers.costs": {"CostTable": {"base_stranger": "base_non_member", "stranger": "non_member"}},
     "net.layers.pipeline": {"LayerPipeline": {"is_there": "has_layers"}},
     "net.peers.dispatcher": {"Dispatcher": {"answering": "responder", "out_of_layers": "dispatch_frames"}},
@@ -446,6 +447,7 @@ ATTRIBUTES: Final = {
         "CommandTask": {"answer": "reply", "answer_by": "reply_merged", "place": "index"},
         "Forwarding": {
             "keeps": "retains_values",
+            "send_parcel": "send_forwarded_batch",
             "take": "handle_response",
             "troubles": "failing_nodes",
             "way_to": "usable_link",

@@ -312,7 +312,12 @@ RENAMED: Final = {
         "member_figures": "membership_info",
     },
     "routing.flush": {"Emptying": "OwnSlotsFlush"},
-    "routing.forwarding": {"Piece": "CommandTask"},
+    "routing.forwarding": {
+        "ForwardedBatch": "former_helpers:ForwardedBatch",
+        "Parcel": "former_helpers:ForwardedBatch",
+        "Piece": "CommandTask",
+        "spread": "former_helpers:spread",
+    },
     "routing.reply_budget": {"ReplyRoom": "ReplyBudget"},
     "routing.router": {"Errand": "routing.pending_batch:PendingBatch"},
     "routing.scatter_gather": {"Everywhere": "ScatterGather"},

@@ -21,6 +21,7 @@ PARAMETERS: Final = {
     "cluster.nodes.duplicate_nodes": {"is_told": {"answer": "response"}},
     "cluster.nodes.handlers": {"SenderCheckedHandler.__init__": {"answer": "respond"}},
     "cluster_state.entries": {"decided": {"chance": "seed"}, "undecided": {"rest": "payload"}},
+    "former_helpers": {"ForwardedBatch.answered": {"answer": "response"}},
     "net.auth.keyfile": {"replace_file": {"found": "status"}},
     "net.heartbeat_handler": {"HeartbeatHandler.__init__": {"clock_heard": "on_peer_clock"}},
     "net.peers.fast_path": {"FastPath.__init__": {"answering": "responder"}, "taking_for": {"answering": "responder"}},
@@ -126,6 +127,7 @@ PARAMETERS: Final = {
     "routing.flush": {"OwnSlotsFlush.__init__": {"is_crowded": "is_backlogged"}},
     "routing.forwarding": {
         "Forwarding.__init__": {"has_copies": "is_replica"},
+        "Forwarding.send_parcel": {"parcel": "forwarded_batch"},
         "Forwarding.take": {"answer": "response", "pieces": "tasks"},
     },
     "storage_tier.backends.checksums": {

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.apply import Applier
     from hypercache.cluster.control.observer import ClusterObserver
+    from hypercache.cluster.nodes.members import LinkWatcher
     from hypercache.config import ClusterSettings, Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
@@ -112,7 +113,6 @@ class ClusterPort:
         self._node_type = node_type
         self._tracer = tracer
         self._links = links = links or PeerLinks()
-        self.links, self.link_to, self.watch_links = links.links, links.link_to, links.watch
         if replication is not None:
             links.watch(replication.replicator)
         self._role_capabilities = capabilities
@@ -150,6 +150,10 @@ class ClusterPort:
         self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
         self._relays: Relays | None = None
         self._bootstrap: Bootstrap | None = None
+
+    def watch_links(self, *watchers: LinkWatcher) -> None:
+        """Register observers of the links (`PeerLinks.watch`). Call before `join`."""
+        self._links.watch(*watchers)
 
     def add_handler(self, *handlers: object) -> None:
         """Register message handlers. Call before `join`."""
@@ -261,6 +265,14 @@ class ClusterPort:
         """Have the cluster direct Redis Cluster clients to this node's main client port."""
         if self.membership is not None:
             self.membership.facts = replace(self.membership.facts, cluster_client_address="")
+
+    def links(self) -> list[PeerLink]:
+        """Return the links to the reachable members."""
+        return self.membership.links() if self.membership is not None else []
+
+    def link_to(self, node_id: int) -> PeerLink | None:
+        """Return the link to a member, or None if it is unreachable."""
+        return self.membership.link_to(node_id) if self.membership is not None else None
 
     def dead_links(self) -> list[tuple[int, int, int]]:
         """Return both ends and the relay of each relayed link in which this node takes part."""
