@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
     from hypercache.ring import View
-    from hypercache.routing.pending_batch import PendingBatch
 
 _log = Logger()
 _INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
@@ -149,20 +148,14 @@ class ProxyReads:
         # Counters.
         self.joined = self.filtered = self.hedged = self.hedge_wins = self.replica_reads = 0
 
-    def serve_near(
-        self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
-    ) -> bool:
-        """Serve a batch of GETs entirely from the near cache. Return False if that is not possible."""
-        near, store, get = self.options.near, session.store, self._get
+    def near_replies(self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]]) -> list[bytes] | None:
+        """Return the replies to a batch of GETs if the near cache has all of them, otherwise None."""
+        near, store = self.options.near, session.store
         if near is None or not near.serves(store) or self.options.policies.of(store.name) != PRIMARY:
-            return False
-        if any(entry is not get for entry in entries):
-            return False
-        replies = near.get_all(store.name, [request[1] for request in requests], session.resp)
-        if replies is None:
-            return False
-        pending.put_some(range(len(replies)), replies)
-        return True
+            return None
+        if entries.count(self._get) != len(entries):
+            return None
+        return near.get_all(store.name, [request[1] for request in requests], session.resp)
 
     def serve(
         self, session: Session, task: CommandTask, slot: int, primary: int, view: View, count: int

@@ -101,6 +101,9 @@ class ProxyRouter(Router):
             pairs = enumerate(zip(entries, requests, strict=True))
             self._any_node.send(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
             return pending.settle()
+        if session.tracking is None and not session.import_source and (hits := self.reads.near_replies(session, entries, requests)):
+            session.seen = self.reads.number
+            return hits
         flushed = "all" if IS_BATCH in entries[0].traits and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
         emptied = None if flushed == "all" else store.name
 
@@ -111,10 +114,7 @@ class ProxyRouter(Router):
             done(replies)
 
         pending = PendingBatch(len(entries), call, on_reply, self._clock.seconds() + self._timeout)
-        if session.tracking is None and not session.import_source and self.reads.serve_near(session, entries, requests, pending):
-            replies = pending.settle()
-        else:
-            replies = self._spread_out(session, entries, requests, pending)
+        replies = self._spread_out(session, entries, requests, pending)
         if replies is not None:
             session.seen = self.reads.number
         return replies

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from hypercache.resp.table import Command
 
@@ -40,15 +40,6 @@ class PendingBatch:
         self._missing -= 1
         if not self._missing and self._settled:
             self._done(self._replies)
-
-    def put_some(self, indexes: Sequence[int], replies: Sequence[bytes]) -> None:
-        """Store several replies."""
-        collected = self._replies
-        for index, reply in zip(indexes, replies, strict=True):
-            collected[index] = reply
-        self._missing -= len(indexes)
-        if not self._missing and self._settled:
-            self._done(collected)
 
     def settle(self) -> list[bytes] | None:
         """Return the replies if all have arrived. Otherwise return None; they then go to ``done``."""

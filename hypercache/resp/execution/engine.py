@@ -331,10 +331,15 @@ class Engine(Executor):
         writes = "write" in head.flags
         is_drafted = needs_draft(session, head, self.stalled_requests[0])
         entries = [head]
-        if not self._due and session.trace is None:
+        if len(self.stalled_requests) > 1 and not self._due and session.trace is None:
             # A pause that lets one read or write through lets all of that kind through.
             kind = "write" if writes else "readonly"
+            # Without access rules or a memory limit, only the log can refuse a plain SET.
+            plain = writes and not is_drafted and self._may_do_all and not (session.store.maxmemory or session.keyspace.maxmemory)
             for request in islice(self.stalled_requests, 1, None):
+                if plain and len(request) == 3 and request[0] in _SETS and log.refuses(self._set, request) is None:
+                    entries.append(self._set)
+                    continue
                 entry = self._data_command(request)
                 if entry is None or kind not in entry.flags or log.refuses(entry, request) is not None:
                     break
@@ -378,7 +383,8 @@ class Engine(Executor):
         session = self._session
         entries = [head]
         marked = session.tracking is not None and session.tracking.caching
-        if not (self._due or marked or session.server.halts) and session.trace is None and not head.everywhere:
+        is_alone = len(self.stalled_requests) == 1 or head.everywhere
+        if not (is_alone or self._due or marked or session.server.halts) and session.trace is None:
             get, set_, plain = self._get, self._set, self._may_do_all
             for request in islice(self.stalled_requests, 1, together(self.stalled_requests, self._read_bytes)):
                 if plain and len(request) == 2 and request[0] in _GETS:
@@ -390,7 +396,7 @@ class Engine(Executor):
                     if entry is None or entry.everywhere:
                         break
                     entries.append(entry)
-        self._observe_batched(len(entries))
+            self._observe_batched(len(entries))
         for entry in entries:
             entry.calls += 1
         return self._send(entries)
@@ -493,12 +499,14 @@ class Engine(Executor):
 
 def _record(entries: list[Command], took_ns: int) -> None:
     """Record the latency of a batch. Adjacent entries are usually the same command, so they are grouped."""
-    last, count = entries[0], 0
-    for entry in entries:
-        if entry is not last:
-            last.durations.record(took_ns, count)
-            last, count = entry, 0
-        count += 1
+    last, count = entries[0], len(entries)
+    if entries != [last] * count:
+        count = 0
+        for entry in entries:
+            if entry is not last:
+                last.durations.record(took_ns, count)
+                last, count = entry, 0
+            count += 1
     # A blocking command's wait is not this node's latency.
     if last.blocks is None:
         last.durations.record(took_ns, count)

@@ -304,3 +304,18 @@ def test_nothing_is_submitted_before_authentication() -> None:
     assert client.raw(request("set", "a", 1)).startswith(b"-NOAUTH")
     assert client.raw(request("auth", "secret") + request("set", "a", 1)) == OK
     assert client.log.runs == [(2, [[b"set", b"a", b"1"]])]
+
+
+def test_set_that_the_log_refuses_ends_a_batch_of_sets() -> None:
+    client = LoggedClient()
+    client.raw(many(("SET", "a", 1), ("SET", "b", 1), ("SET", "c", "x" * 1001)))
+    assert client.log.runs == [(2, [[b"SET", b"a", b"1"], [b"SET", b"b", b"1"]])]
+    assert client.answered([OK, OK]) == OK + OK + b"-ERR too large\r\n"
+
+
+def test_access_rules_apply_to_each_set_of_a_batch() -> None:
+    client = LoggedClient()
+    assert client.run("ACL", "SETUSER", "default", "resetkeys", "~a") == OK
+    client.raw(many(("SET", "a", 1), ("SET", "b", 1)))
+    assert client.log.runs == [(2, [[b"SET", b"a", b"1"]])]
+    assert client.answered([OK]).startswith(OK + b"-NOPERM")
