@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property, wraps
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.listeners import Listeners
@@ -74,6 +75,20 @@ def _add_everywhere(module: ModuleType) -> None:
         return current(name, *arguments, **named)
 
     vars(module).update(command=command, EVERYWHERE=names)
+
+
+def _report_awaited_slots(module: ModuleType) -> None:
+    """``SyncGroups`` set ``AntiEntropy.awaited``, for which there was no argument."""
+    current = module.SyncGroups.__init__
+
+    @wraps(current)
+    def initialize(self: Any, ring: Any, anti_entropy: Any, *arguments: Any, **named: Any) -> None:
+        current(self, ring, anti_entropy, *arguments, **named)
+        default = import_module("hypercache.replication.sync.anti_entropy").none_awaited
+        if getattr(anti_entropy, "awaited", default) is default:
+            anti_entropy.awaited = lambda store: int.from_bytes(self.of(store).handover.waiting or b"")
+
+    module.SyncGroups.__init__ = initialize
 
 
 def _set_notification_clocks(module: ModuleType) -> None:
@@ -148,6 +163,7 @@ ADAPTERS: Final = {
     "proxy.router": _add_batches,
     "replication.stream.feed": _add_holds,
     "replication.stream.replicator": _adapt_replicator,
+    "replication.sync.groups": _report_awaited_slots,
     "resp.table": _add_everywhere,
     "roles.role": _accept_start_method,
     "roles.wiring.notifications": _set_notification_clocks,

@@ -13,6 +13,7 @@ CALLBACKS: Final[dict[str, dict[str, list[str]]]] = {
     "proxy.filtering.filters": {"Filters": ["on_change"]},
     "raft_driver.driver": {"Consensus": ["changed"]},
     "raft_stores.machine": {"ClusterMachine": ["on_control"]},
+    "raft_stores.stores": {"RaftStores": ["batch_applied"]},
     "replication.full_mesh": {"FullMesh": ["changed"]},
     "replication.quorum.manager": {"QuorumStores": ["renew_lease", "opened"]},
     "replication.ring_view": {"RingView": ["changed", "committed_changed"]},
@@ -25,7 +26,7 @@ CALLBACKS: Final[dict[str, dict[str, list[str]]]] = {
     "resp.lua.runner": {"Scripting": ["on_loaded"]},
     "resp.pubsub.channels": {"Channels": ["key_ready"]},
     "resp.pubsub.tracking": {"Trackers": ["watchers"]},
-    "roles.role": {"Role": ["on_removed"]},
+    "roles.role": {"Role": ["on_failure", "on_removed"]},
     "testing.cluster.raft_log": {"GroupMember": ["changed"]},
 }
 """By current module and class: the `hypercache.listeners.Listeners` to which programs assign a function or a list of functions."""

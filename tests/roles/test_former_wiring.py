@@ -21,6 +21,8 @@ from hypercache.former_names.callbacks import CALLBACKS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.replicator import RingReplicator
+from hypercache.replication.sync.anti_entropy import AntiEntropy
+from hypercache.replication.sync.groups import SyncGroups
 from hypercache.roles.base import RoleContext
 from hypercache.roles.role import PORT_SECTIONS, Role
 from hypercache.roles.wiring.client_port import close_clients_gracefully, connect_scripts, make_client_factory, make_server
@@ -131,11 +133,16 @@ def test_link_methods_of_the_cluster_port_can_be_overridden():
     assert {"links", "link_to", "watch_links"} <= vars(ClusterPort).keys()
 
 
-def test_replicator_follows_a_ring_whose_callbacks_are_a_list():
+@pytest.mark.parametrize(("given", "awaited"), [({}, 1), ({"awaited": lambda store: 2}, 2)])
+def test_sync_groups_on_a_custom_ring_report_awaited_slots_by_default(given, awaited):
     keyspace, clock, view = EngineClient().keyspace, Clock(), FullMesh(1).view
     ring = SimpleNamespace(changed=[print], view=view, committed=view)
-    RingReplicator(keyspace, Changes(keyspace, clock=clock), ring, clock=clock, wall=clock.seconds, make_feed=print)
-    assert len(ring.changed) == 2
+    replicator = RingReplicator(keyspace, Changes(keyspace, clock=clock), ring, clock=clock, wall=clock.seconds, make_feed=print)
+    anti_entropy = AntiEntropy(keyspace, replicator, clock=clock, wall=clock.seconds, rate=1, **given)
+    groups = SyncGroups(ring, anti_entropy, SimpleNamespace(finished=[]), clock=clock)
+    groups.sharded.handover.waiting = b"\1"
+    assert anti_entropy.awaited("0") == awaited
+    assert ring.changed[0] is print
 
 
 @pytest.mark.parametrize("as_list", [False, True])

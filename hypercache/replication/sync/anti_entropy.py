@@ -45,6 +45,11 @@ if TYPE_CHECKING:
     )
 
 
+def none_awaited(store: str) -> int:
+    """Default for `AntiEntropy.awaited`: no slots."""
+    return 0
+
+
 class AntiEntropy:
     """Starts syncs with members and serves their sync requests.
 
@@ -69,7 +74,7 @@ class AntiEntropy:
         clock: IReactorTime,
         wall: Callable[[], float],
         rate: int,
-        awaited: Callable[[str], int] = lambda store: 0,
+        awaited: Callable[[str], int] = none_awaited,
         holds_back: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self.keyspace = keyspace
