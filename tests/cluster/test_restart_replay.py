@@ -44,3 +44,15 @@ def test_a_query_of_all_slots_waits_until_the_nodes_agree_on_a_restart(command):
     cluster.run(0.1)
     reply = cluster.ask(1, *command.split())
     assert (reply if command == "DBSIZE" else len(reply)) == 24
+
+
+def test_function_flush_also_deletes_the_libraries_that_a_node_has_yet_to_replay():
+    cluster = SimulatedCluster(3)
+    world, host = cluster.world, cluster.world.hosts[2]
+    library = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
+    assert cluster.ask(1, "FUNCTION", "LOAD", library) == b"one"
+    host.die()
+    host.applied = world.founded
+    host.start()
+    assert cluster.ask(2, "FUNCTION", "FLUSH") == b"OK"
+    assert not cluster.state.libraries

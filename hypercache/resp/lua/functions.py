@@ -141,7 +141,8 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
     if len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
     libraries = _libraries(session)
-    if not libraries.all():
+    # A starting node reads the libraries from the log together with the users.
+    if session.server.users.settled and not libraries.all():
         return OK
     session.later = partial(libraries.change, clear=True)
     return None
