@@ -57,10 +57,13 @@ class Identity:
     """A node's identity, locked by one process at a time.
 
     ``directory`` is the data directory, created if missing. Raises ConfigurationError if it is unusable or in use, or if its
-    identity is corrupt or does not match the settings.
+    identity is corrupt or does not match the settings. With ``defers_boot``, a restart gets the same boot number until
+    `record_boot`.
     """
 
-    def __init__(self, directory: Path, rng: random.Random, *, node_id: int = 0, expected_cluster: int = 0) -> None:
+    def __init__(
+        self, directory: Path, rng: random.Random, *, node_id: int = 0, expected_cluster: int = 0, defers_boot: bool = False
+    ) -> None:
         self._path = directory / FILE_NAME
         self._lock = _lock(directory, "give this one its own with --data-dir")
         try:
@@ -79,6 +82,7 @@ class Identity:
         self.node_id = stored.node_id if stored else node_id or rng.randrange(1, _UINT64_MAX)  # assigned once, never 0
         self.expected_cluster = expected_cluster
         self.boot = stored.boot + 1 if stored else 1  # incremented at each start
+        self._recorded_boot = stored.boot if stored and defers_boot else self.boot
         self.cluster_id = stored.cluster_id if stored else 0  # 0 while the node belongs to no cluster
         self.clustered = stored.clustered if stored else False  # whether the cluster has ever had another member
         # The cluster's committed feature level, as far as this node has seen it; 0 for none.
@@ -93,6 +97,11 @@ class Identity:
         except ConfigurationError:
             self.close()
             raise
+
+    def record_boot(self) -> None:
+        """Durably use up the boot number, before any file or peer gets it. Raises ConfigurationError if the write fails."""
+        self._recorded_boot = self.boot
+        self._write()
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
         """Durably record membership of a cluster.
@@ -163,7 +172,7 @@ class Identity:
     def _write(self) -> None:
         # Write a temporary file, sync and rename it, so that a crash leaves either the old or the new content.
         level = self.feature_level or msgspec.UNSET
-        data = msgspec.json.encode(_Stored(self.node_id, self.boot, self.cluster_id, self.clustered, level))
+        data = msgspec.json.encode(_Stored(self.node_id, self._recorded_boot, self.cluster_id, self.clustered, level))
         temporary = self._path.with_suffix(".new")
         try:
             for path in (self._path.with_suffix(_COPY_SUFFIX), self._path):

@@ -49,7 +49,9 @@ def default_name(role: str, node_id: int) -> str:
 class RoleContext:
     """The `hypercache.roles.environment.Environment` of a process. Raises ConfigurationError for unusable settings."""
 
-    def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: IReactor) -> None:
+    def __init__(
+        self, role: str, settings: Settings, sections: Sequence[str], reactor: IReactor, *, has_stores: bool = False
+    ) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
         enforce_exposure(settings, sections, uses_users_file=role == "node")
         # The settings, with connection limits reduced to fit the open-file limit.
@@ -64,8 +66,12 @@ class RoleContext:
         self.policies = {**built_in_policies(), **self.plugins.policies}  # eviction policies by name
         self.rng = random.Random(secrets.randbits(128))  # not for cryptographic keys
         node = settings.node
+        # Saved stores count as complete only if the previous boot wrote them. A start that ends before it has read them is no boot.
+        defers_boot = has_stores and settings.persistence.mode in ("log", "snapshot")
         # Loading the identity locks the data directory.
-        self.identity = Identity(Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id)
+        self.identity = Identity(
+            Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id, defers_boot=defers_boot
+        )
         self.overrides_file = OverridesFile(Path(node.data_dir))
         self.role = role
         node_id = self.identity.node_id

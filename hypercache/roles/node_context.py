@@ -36,7 +36,7 @@ class NodeContext(RoleContext):
     """A `hypercache.roles.environment.NodeEnvironment` with real sockets and files. ``stop`` asks the owner to stop the node."""
 
     def __init__(self, settings: Settings, reactor: IReactor, stop: Callable[[], None]) -> None:
-        super().__init__("node", settings, (*PORT_SECTIONS, CLUSTER_CLIENTS), reactor)
+        super().__init__("node", settings, (*PORT_SECTIONS, CLUSTER_CLIENTS), reactor, has_stores=True)
         self._stop = stop
 
     def persistence(
@@ -53,6 +53,7 @@ class NodeContext(RoleContext):
             failed=_exit_on_failure,
             stop=self._stop,
             replicated=replicated,
+            before_writing=self.identity.record_boot,
         )
 
     def control_plane(self, machine: ClusterMachine, data: DataPlane, drain_clients: Callable[[], Deferred[None]]) -> ControlPlane:

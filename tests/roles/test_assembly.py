@@ -1,5 +1,6 @@
 """The order in which a node starts, applies a change of the cluster state, and stops."""
 
+import json
 from functools import wraps
 from pkgutil import resolve_name
 
@@ -121,9 +122,11 @@ async def test_a_stop_while_the_stores_load_changes_no_file(tmp_path, monkeypatc
     assert persistence.loading
 
     await node.start()
-    count = await node.execute("DBSIZE")
+    count, is_complete = await node.execute("DBSIZE"), node._running.persistence.complete
+    recorded = json.loads((tmp_path / "identity.json").read_text())["boot"]
     await node.stop()
-    assert count == 40
+    assert (count, recorded) == (40, 2)
+    assert is_complete or mode == "snapshot"
 
 
 @pytest.mark.parametrize("command", ["SET key value", "GET key", "SAVE", "BGSAVE", "BGREWRITEAOF"])

@@ -73,6 +73,7 @@ class LocalPersistence:
         stop: Callable[[], None],
         epochs: SyncedEpochs | None = None,
         replicated: Callable[[Store, Callable[[str | None], None]], None] | None = None,
+        before_writing: Callable[[], None] = lambda: None,  # called once the stores are read
         wall: Callable[[], float] = time.time,
         timer: Callable[[], float] = time.perf_counter,
         make_disk: Callable[[Path], Disk] = DirectoryDisk,
@@ -87,6 +88,7 @@ class LocalPersistence:
         self._failed = failed
         self._stop = stop
         self._replicated = replicated
+        self._before_writing = before_writing
         self._wall = wall
         self._timer = timer
         self._make_disk = make_disk
@@ -201,6 +203,7 @@ class LocalPersistence:
         recovery, settings, keyspace = self._recovery, self._settings, self._keyspace
         assert recovery is not None, "it is read first"
         recovery.repair()
+        self._before_writing()
         node_id, boot = self._identity.node_id, self._identity.boot
         self.stamp, self.complete = recovery.stamp, recovery.complete
         for store in keyspace.kept():
