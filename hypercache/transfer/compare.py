@@ -102,13 +102,16 @@ class Comparison:
                     raise TransferError(f"{side.first.name} has no database {database}")
             yield named[0]
             return
+        ours, theirs = source.named_stores(), target.named_stores()
+        mapped = set()
         for number in count():
             if not source.select(number) | target.select(number):
                 break
+            if ours and theirs and (name := source.selected_store()) == target.selected_store():
+                mapped.add(name)
             yield number
-        ours, theirs = source.named_stores(), target.named_stores()
         if ours is not None and theirs is not None:
-            for name in sorted(ours | theirs):
+            for name in sorted((ours | theirs) - mapped):
                 source.select(name if name in ours else None)
                 target.select(name if name in theirs else None)
                 yield name

@@ -12,6 +12,7 @@ from hypercache.limits import KIB
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import Connection, ReplyError, pack
 from hypercache.transfer.fingerprints import Fingerprint, UnknownCommandError, read_fingerprint
+from hypercache.transfer.snapshot import store_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -45,7 +46,13 @@ def open_dataset(server: Server) -> Iterator[Dataset]:
             by_slot |= dict.fromkeys(range(low, high + 1), primaries[address])
         if len(by_slot) < SLOTS:
             raise TransferError(f"{SLOTS - len(by_slot):,} slots of the cluster of {first.name} have no primary")
-        yield Dataset(first, [by_slot[slot] for slot in range(SLOTS)])
+        yield Dataset(first, [first] * SLOTS if _forwards(first, by_slot) else [by_slot[slot] for slot in range(SLOTS)])
+
+
+def _forwards(server: Connection, by_slot: Mapping[int, Connection]) -> bool:
+    """Return whether a server answers for several primaries, as HyperCache's plain port does. Its SCAN then has all keys."""
+    keys = {by_slot[slot_of(key)]: key for key in (b"%d" % number for number in range(SLOTS))}
+    return len(keys) > 1 and not any(isinstance(server.attempt("EXISTS", key), ReplyError) for key in keys.values())
 
 
 class Dataset:
@@ -62,6 +69,10 @@ class Dataset:
         """Return the names of HyperCache's named stores; None for another server, or if the user may not list them."""
         names = self.first.attempt("HYPERCACHE.STORE", "LIST")
         return None if isinstance(names, ReplyError) else {name for name in map(bytes.decode, names) if not is_numbered(name)}
+
+    def selected_store(self) -> str | None:
+        """Return the name of the store that HyperCache has selected; None if it lacks the database."""
+        return store_name(self._primaries[0]) if self._has_store else None
 
     def select(self, store: int | str | None) -> bool:
         """Select a store. Returns False for None or a database number that the server lacks, which then counts as empty."""

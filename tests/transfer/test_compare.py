@@ -12,6 +12,7 @@ from hypercache.transfer.compare import Comparison, Options
 from hypercache.transfer.connection import Server
 from hypercache.transfer.dataset import open_dataset
 from tests.conftest import NEWER_SERVERS, NodeProcess, free_port, newer_server, program, redis_server, wait_until
+from tests.harness.processes import ProcessCluster
 from tests.transfer.data import FAR, connect, fill, hypercache
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -153,3 +154,16 @@ def test_all_primaries_of_a_redis_cluster_are_read(node, target, tmp_path_factor
         run(target, "SET b 1; SELECT 1; SET c 1")
         assert differences(low, target) == {"a": "missing", "c": "extra"}
         assert differences(f"{node.cluster_clients_port}/0", high) == {"a": "extra"}
+
+
+def test_each_key_counts_once_although_all_nodes_list_it_and_its_store_has_a_number(tmp_path_factory):
+    with (
+        ProcessCluster(tmp_path_factory.mktemp("source"), "resp_cluster.listen=off") as source,
+        ProcessCluster(tmp_path_factory.mktemp("target")) as target,
+    ):
+        ports = source.form()[0].resp_port, target.add().resp_port
+        for port in ports:
+            run(port, "HYPERCACHE.STORE CREATE jobs; HYPERCACHE.STORE MAP 1 jobs; MSET a 1 b 2 c 3")
+        run(ports[0], "SELECT jobs; SET d 4")
+        result = compared(*ports, sleep=lambda _: None)
+    assert (result.keys, result.differences) == (4, {"missing": 1})
