@@ -103,6 +103,7 @@ class ReplicaAcks:
             return
         for peer in self._replicator.peers.values():
             peer.feed.resend_rejected(store.name)
+            self._anti_entropy.resync_if_lacking(peer.node_id)
         watches = self._send_changes()
 
         def on_acks(in_sync: set[int]) -> None:
@@ -140,7 +141,7 @@ class ReplicaAcks:
 
     def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[AckWatch], done: Callable[[set[int]], None]) -> None:
         connected = [
-            each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
+            each for each in watches if each.peer.link is not None and not self._anti_entropy.lacks_changes(each.peer.node_id)
         ]
         connected = [each for each in connected if store.name not in each.peer.feed.rejected]
         in_sync = {each.peer.node_id for each in connected if each.is_in_sync()}

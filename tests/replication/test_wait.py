@@ -133,3 +133,17 @@ def test_waitaof_confirms_nothing_after_a_primary_has_died(cluster: SimulatedClu
     cluster.kill(3)
     cluster.run(5.0)
     assert reply == [[0, 0]]
+
+
+def test_wait_counts_a_replica_again_although_the_ring_changed_during_its_resync(cluster: SimulatedCluster) -> None:
+    cluster.fill()
+    replication = cluster.node(1).sharding.replication
+    replication.replicator.feeds[2].overflowed = True
+    cluster.pause(2)
+    replication.anti_entropy.meet(2, True)
+    cluster.send(1, "HYPERCACHE.NODE", "WEIGHT", 3, 64)
+    cluster.wait(lambda: cluster.state.plan)
+    cluster.run(0.1)
+    cluster.resume(2)
+    cluster.wait(lambda: not cluster.state.plan and not replication.anti_entropy.jobs)
+    assert cluster.ask(1, "WAIT", 2, 3000) == 2

@@ -93,6 +93,8 @@ class AntiEntropy:
         # Members that missed changes, with the ring at that time. After a ring change, this node may no longer sync all affected
         # slots.
         self._missed: dict[int, tuple[object, ...]] = {}
+        # The same, until a sync of the slots that both nodes hold has run without a ring change.
+        self._unsynced: dict[int, tuple[object, ...]] = {}
         replicator.on_sync_needed.subscribe(self.meet)
         replicator.on_link_lost.subscribe(self._abort_jobs)
 
@@ -141,6 +143,8 @@ class AntiEntropy:
         overflowed, peer.feed.overflowed = peer.feed.overflowed, False
         if overflowed:
             self._missed[node_id] = view.tables
+        if overflowed or node_id in self._unsynced:
+            self._unsynced[node_id] = view.tables
         if not known and not {node_id, view.own_id}.isdisjoint(view.syncing):
             return
         if not known and not overflowed and node_id < view.own_id:
@@ -169,8 +173,9 @@ class AntiEntropy:
                 peer.feed.overflowed = True
         elif not jobs:
             del self._resyncing[node_id]
-            if self._missed.get(node_id) == self.replicator.ring.view.tables:
-                del self._missed[node_id]
+            for members in (self._missed, self._unsynced):
+                if members.get(node_id) == self.replicator.ring.view.tables:
+                    del members[node_id]
 
     def _shared(self, node_id: int) -> list[tuple[int, list[str]]]:
         """Return the slots that both this node and a member hold or are about to hold, as (slot set, stores)."""
@@ -182,6 +187,18 @@ class AntiEntropy:
     def has_missed(self, node_id: int) -> bool:
         """Return True if a member may have missed changes."""
         return node_id in self._missed or node_id in self._resyncing
+
+    def lacks_changes(self, node_id: int) -> bool:
+        """Like `has_missed`, but only for the slots that both nodes hold now."""
+        return node_id in self._unsynced or node_id in self._resyncing
+
+    def resync_if_lacking(self, node_id: int) -> None:
+        """Sync with a member that `lacks_changes`, unless it is offline or one of the two nodes is catching up."""
+        replicator = self.replicator
+        if node_id in self._unsynced and replicator.link_to(node_id) is not None:
+            view = replicator.ring.view
+            if {node_id, view.own_id}.isdisjoint(view.syncing):
+                self.meet(node_id, known=True)
 
     def is_syncing(self, node_id: int) -> bool:
         """Return True if a sync with the member is running."""
