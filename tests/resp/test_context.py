@@ -8,6 +8,7 @@ from operator import attrgetter
 from twisted.internet.task import Clock
 
 from hypercache.former_names.attributes import ATTRIBUTES
+from hypercache.listeners import Listeners
 from hypercache.resp import ServerContext
 from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.store import Keyspace
@@ -47,6 +48,12 @@ def test_every_released_attribute_can_be_read_and_assigned():
         server, value = context(), b"new"
         part, _, name = path.rpartition(".")
         owner = getattr(server, part) if part else server
+        if isinstance(getattr(owner, name), Listeners):
+            calls = []
+            setattr(owner, name, calls.append)
+            getattr(owner, name)(value)
+            assert calls == [value], path
+            continue
         assert getattr(owner, name) != value, path
         setattr(owner, name, value)
         assert getattr(owner, name) == attrgetter(moved.get(path, path))(server) == value, path
