@@ -54,7 +54,7 @@ def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_while_it
     cluster.partition([primary], replicas(cluster))
     assert client.ask("SET", "key", 1) == b"OK"
     host.sleep()
-    cluster.run(3)
+    cluster.wait(lambda: cluster.primary() != primary)
     cluster.heal()
     host.wake()
     cluster.run(later)
