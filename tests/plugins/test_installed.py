@@ -92,7 +92,8 @@ def clean_environment() -> dict[str, str]:
 
 def build_wheel(project: Path, directory: Path) -> Path:
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(directory)]
-    subprocess.run(command, cwd=project, check=True, capture_output=True, timeout=PATIENCE_SECONDS)
+    # This compiles the core, which takes up to 4 minutes on an idle machine.
+    subprocess.run(command, cwd=project, check=True, capture_output=True, timeout=4 * PATIENCE_SECONDS)
     (wheel,) = directory.glob("*.whl")
     return wheel
 
