@@ -157,3 +157,13 @@ async def test_a_second_stop_waits_until_the_first_has_saved_the_stores(tmp_path
     saves = persistence.stats()["rdb_saves"]
     await first
     assert saves == 1
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_gated"),
+    [("node.name=founder", False), ("cluster.max_feature_level=3", True), ("cluster.join=127.0.0.1:1", True)],
+)
+def test_only_a_founder_has_all_features_before_its_first_commit(tmp_path, setting, is_gated):
+    node = OpenedNode(tmp_path, setting)
+    node.stop()
+    assert ("BACKUPS" in node.parts.server.clients.server.unsupported) is is_gated

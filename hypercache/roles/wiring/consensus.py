@@ -25,6 +25,7 @@ from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.settings.exposure import enforce_exposure
@@ -97,9 +98,11 @@ class RaftWiring:
         self.users = ClusterUsers(log, machine, reactor, None if recovered is None else recovered.users)
         # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
         self._databases: Mapping[int, str] = {} if recovered is None else recovered.databases
-        self.features = features = FeatureGate(
-            identity.node_id, level=identity.feature_level, hold=settings.cluster.max_feature_level
-        )
+        level, hold = identity.feature_level, settings.cluster.max_feature_level
+        if sharding.alone and identity.boot == 1 and not hold:
+            # A founder serves clients shortly before it has committed its level.
+            level = FEATURE_LEVEL
+        self.features = features = FeatureGate(identity.node_id, level=level, hold=hold)
         Gateway(
             control, raft_stores, reactor, unsupported=lambda: features.unsupported, write_refusal=lambda: identity.write_refusal
         )
