@@ -15,6 +15,7 @@ from benchmarks.report import Measurement, Row, machine, print_figures, print_ta
 
 NAMES = (
     "deployments",
+    "safe_writes",
     "peers",
     "codec",
     "replicate",
@@ -42,17 +43,19 @@ NAMES = (
 @click.option(
     "--rounds",
     type=click.IntRange(1),
-    help="Rounds per median.  [default: 5; deployments, transfer 3; eviction 15; --quick 1]",
+    help="Rounds per median.  [default: 5; deployments, safe_writes, transfer 3; eviction 15; --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
-@click.option("--markdown", is_flag=True, help="Print the table as Markdown (deployments, peers).")
+@click.option("--markdown", is_flag=True, help="Print the table as Markdown (deployments, safe_writes, peers).")
 @click.option(
     "--only", multiple=True, metavar="PART…", help="Measure only these parts, such as tls (deployments) or cpu (eviction)."
 )
 @click.option("--depth", type=click.Choice(["1", "16", "100"]), help="Measure only this pipeline depth (deployments, peers).")
 @click.option("--clients", default="1,64", show_default=True, help="The numbers of clients (consensus).")
-@click.option("--seconds", type=click.FloatRange(0, min_open=True), help="The length of one run (deployments, consensus).")
+@click.option(
+    "--seconds", type=click.FloatRange(0, min_open=True), help="The length of one run (deployments, safe_writes, consensus)."
+)
 @click.option(
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
 )
@@ -84,6 +87,7 @@ def main(
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "peers": selection,
+        "safe_writes": {"only": selection["only"], "seconds": seconds},
         "transfer": {"only": selection["only"], "scale": scale},
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import contextmanager
 from itertools import groupby
 from pathlib import Path
 from statistics import median
@@ -98,15 +98,15 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seco
     if unknown:
         raise click.UsageError(f"There is no part {', '.join(unknown)}, but: {', '.join(SCENARIOS)}.")
     chosen = [each for name, each in SCENARIOS.items() if (name in only if only else each.is_default)]
-    runs = _Runs(rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS), depth)
+    runs = Runs(rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS), depth)
     print(f"Cells: ratio to the best peer ({' / '.join([OURS, *installed_peers()])}), in µs of CPU time unless noted.", flush=True)
     figures = []
     for setup, scenarios in groupby(chosen, lambda each: each.setup):
         with running(setup) as systems:
             for scenario in scenarios:
                 try:
-                    with ExitStack() as stack:
-                        for figure in runs.measure(scenario, systems | {OURS: _entry_first(scenario, systems[OURS], stack)}):
+                    with entry_first(scenario, systems[OURS]) as ours:
+                        for figure in runs.measure(scenario, systems | {OURS: ours}):
                             click.echo(f"{figure.what} {figure.at}: {figure}", err=True)
                             figures.append(figure)
                 except load.LoadError as error:
@@ -115,19 +115,22 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seco
     return figures
 
 
-def _entry_first(scenario: Scenario, nodes: list[Server], stack: ExitStack) -> list[Server]:
-    """Return our processes, starting with the one that clients connect to."""
+@contextmanager
+def entry_first(scenario: Scenario, nodes: list[Server]) -> Iterator[list[Server]]:
+    """Yield our processes, starting with the one that clients connect to."""
     if scenario.entry == "proxy":
-        return [stack.enter_context(proxy(nodes[0], pin=False)), *nodes]
-    if scenario.entry == "any":
-        return nodes
-    return primary_first(scenario.setup, nodes)[:: 1 if scenario.entry == "primary" else -1]
+        with proxy(nodes[0], pin=False) as server:
+            yield [server, *nodes]
+    elif scenario.entry == "any":
+        yield nodes
+    else:
+        yield primary_first(scenario.setup, nodes)[:: 1 if scenario.entry == "primary" else -1]
 
 
-class _Runs:
+class Runs:
     """Measures scenarios. ``depth`` replaces their pipeline depths unless it is 0."""
 
-    def __init__(self, rounds: int, seconds: float, depth: int) -> None:
+    def __init__(self, rounds: int, seconds: float, depth: int = 0) -> None:
         self._rounds = rounds
         self._seconds = seconds
         self._depth = depth
@@ -137,12 +140,12 @@ class _Runs:
         kinds = {"requests": self._requests, "connections": self._connections, "jobs": self._jobs}
         return kinds[scenario.kind](scenario, systems)
 
-    def _medians(self, systems: Systems, measure: Callable[[str], Sequence[float]]) -> list[dict[str, float]]:
+    def medians(self, systems: Systems, measure: Callable[[str], Sequence[float]]) -> list[dict[str, float]]:
         """Measure the systems in turn. Return each result's medians by system."""
         rounds = [{name: measure(name) for name in systems} for _ in range(self._rounds)]
         return [{name: median(each[name][i] for each in rounds) for name in systems} for i in range(len(rounds[0][OURS]))]
 
-    def _cost(self, servers: list[Server], request: str, access: load.Access, **options: int) -> list[float]:
+    def cost(self, servers: list[Server], request: str, access: load.Access, **options: int) -> list[float]:
         """Return the CPU microseconds per request."""
         result = load.ask(
             servers[0],
@@ -157,12 +160,12 @@ class _Runs:
         return [result.cpu_seconds / result.requests * 1e6]
 
     def _requests(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
-        accesses = {name: _prepare(scenario, name, servers) for name, servers in systems.items()}
+        accesses = {name: prepare(scenario, name, servers) for name, servers in systems.items()}
         for command, request in scenario.requests.items():
             for depth in (self._depth,) if self._depth and len(scenario.depths) > 1 else scenario.depths:
-                (costs,) = self._medians(
+                (costs,) = self.medians(
                     systems,
-                    lambda name, request=request, depth=depth: self._cost(
+                    lambda name, request=request, depth=depth: self.cost(
                         systems[name], request, accesses[name], keys=scenario.keys, depth=depth
                     ),
                 )
@@ -171,8 +174,8 @@ class _Runs:
     def _connections(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
         for how, label in (("new", "full handshake"), ("resumed", "resumed session")):
             access = load.Access(tls=True, reconnect=how)
-            (costs,) = self._medians(
-                systems, lambda name, access=access: self._cost(systems[name], "PING", access, depth=1, connections=1)
+            (costs,) = self.medians(
+                systems, lambda name, access=access: self.cost(systems[name], "PING", access, depth=1, connections=1)
             )
             yield Measurement(f"{scenario.label}: {label}", costs, against_best=True)
 
@@ -180,12 +183,12 @@ class _Runs:
         if not _FRAMEWORKS_PYTHON.exists():
             click.echo("Skipping the jobs: RQ is not installed (make frameworks).", err=True)
             return
-        rates, costs = self._medians(systems, lambda name: _run_jobs(systems[name], 2 * self._seconds))
+        rates, costs = self.medians(systems, lambda name: _run_jobs(systems[name], 2 * self._seconds))
         yield Measurement(f"{scenario.label}: jobs/s with one worker", rates, more_is_better=True, against_best=True)
         yield Measurement(f"{scenario.label}: per job", costs, against_best=True)
 
 
-def _prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access:
+def prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access:
     """Create a system's store, script and keys. Return how its clients connect."""
     setup = scenario.setup
     login = [f"AUTH {USER} {PASSWORD}"] if setup.production else []

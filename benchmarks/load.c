@@ -306,7 +306,7 @@ int main(int argc, char **argv) {
     double server_seconds = server_cpu_seconds() - server_start;
     qsort(latencies, (size_t)done, sizeof *latencies, compare_floats);
     printf("{\"requests\": %ld, \"seconds\": %.9f, \"cpu_seconds\": %.9f, ", done * depth, seconds, server_seconds);
-    printf("\"own_cpu_seconds\": %.9f, \"p99_seconds\": %.9f, \"longest_seconds\": %.9f}\n", own_seconds, latencies[done * 99 / 100],
-           latencies[done - 1]);
+    printf("\"own_cpu_seconds\": %.9f, \"median_seconds\": %.9f, \"p99_seconds\": %.9f, \"longest_seconds\": %.9f}\n", own_seconds,
+           latencies[done / 2], latencies[done * 99 / 100], latencies[done - 1]);
     return 0;
 }

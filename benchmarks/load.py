@@ -38,6 +38,7 @@ class Result(msgspec.Struct, frozen=True):
         seconds: time until the last reply.
         cpu_seconds: the server's CPU time.
         own_cpu_seconds: the client's CPU time.
+        median_seconds: median latency of a complete batch.
         p99_seconds: 99th percentile latency of a complete batch.
         longest_seconds: maximum latency of a complete batch.
     """
@@ -46,6 +47,7 @@ class Result(msgspec.Struct, frozen=True):
     seconds: float
     cpu_seconds: float
     own_cpu_seconds: float
+    median_seconds: float
     p99_seconds: float
     longest_seconds: float
 

@@ -156,6 +156,7 @@ _COMMANDS = (
     Case("APPEND KEY VALUE", once=True),
     Case("STRLEN KEY"),
     Case("GETRANGE KEY 0 31"),
+    Case("HYPERCACHE.FETCH KEY 5000 STALE 1000"),
     Case("SUBSTR KEY 0 31"),
     Case("EXPIRE KEY 1000", EXPIRING),
     Case("PEXPIRE KEY 1000000", EXPIRING),
@@ -333,6 +334,9 @@ CASES = {case.command: (case,) for case in (*_OTHERS, *_COMMANDS, *_COLLECTIONS)
 
 def encoded(request: str, server: str) -> str | None:
     """Encode a request for the named server; None if it has no such command."""
+    if server == "redis-server" and request.startswith("HYPERCACHE.FETCH "):
+        # An application on Redis reads its cache with GET.
+        request = "GET KEY"
     if server != "memcached":
         commands = [[_WORDS.get(word, word) for word in each.split()] for each in request.split(";")]
         return "".join(f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words) for words in commands)
