@@ -29,6 +29,7 @@ COMMANDS: Final = (
     ("CONNECTION", "NONE", "PING"),
     ("STRING_READ", "DECLARED", "GET STRLEN GETRANGE SUBSTR TYPE TTL PTTL EXPIRETIME PEXPIRETIME"),
     ("STRING_WRITE", "DECLARED", "SET SETEX PSETEX SETNX GETSET INCR DECR INCRBY DECRBY INCRBYFLOAT APPEND"),
+    ("FILL_LEASE", "DECLARED", "HYPERCACHE.FETCH"),
     ("EXPIRY", "DECLARED", "EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST GETDEL GETEX"),
     ("MULTI_KEY", "ALL", "MGET DEL UNLINK EXISTS TOUCH"),
     ("MULTI_KEY", "PAIRS", "MSET MSETNX"),
@@ -60,6 +61,11 @@ COMMANDS: Final = (
 )
 
 
+def opcode_of(name: str) -> str:
+    """Return the identifier for a command's name."""
+    return name.replace(".", "_")
+
+
 def wrapped(names: list[str], indent: int, separator: str = ", ") -> str:
     """Return names as indented lines."""
     return textwrap.fill(separator.join(names), 132, initial_indent=" " * indent, subsequent_indent=" " * indent)
@@ -69,7 +75,7 @@ def lookup(function: str, prefix: str, column: int, default: str) -> str:
     """Return a function from opcode to one column of the table. Cython compiles it to a C switch."""
     groups: dict[str, list[str]] = {}
     for row in COMMANDS:
-        groups.setdefault(row[column], []).extend(row[2].split())
+        groups.setdefault(row[column], []).extend(map(opcode_of, row[2].split()))
     groups.pop(default, None)
     lines = [f"cdef inline int {function}(int op) noexcept nogil:"]
     for number, (value, names) in enumerate(groups.items()):
@@ -96,7 +102,7 @@ def source() -> str:
 # Opcodes are in alphabetical order, which has no meaning. Commands that only Python implements are numbered from `OPS_COUNT`.
 
 cdef enum:
-{wrapped(names, 4)},
+{wrapped([*map(opcode_of, names)], 4)},
     OPS_COUNT
 
 NAMES = b"""

@@ -869,6 +869,8 @@ cdef class Engine:
             return run_on_sorted_sets(self, request, a, out)
         if family == FAMILY_STREAM_READ:
             return read_stream(self, request, a, out)
+        if family == FAMILY_FILL_LEASE:
+            return fetch_hit(self, request, a, out)
         if family == FAMILY_HYPERLOGLOG:
             return run_hyperloglog(self, request, a, out)
         if family in (FAMILY_HASH, FAMILY_SET, FAMILY_LIST, FAMILY_ZSET, FAMILY_STREAM):

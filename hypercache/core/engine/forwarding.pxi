@@ -646,7 +646,9 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
     """Return whether a command has exactly one key, does not block, and is certainly permitted."""
     cdef SharedState core = engine.core
     cdef int op = request.op
-    if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.large_args is not None:
+    if op < 0 or not core.on_data[op] or engine.reader.large_args is not None:
+        return False
+    if core.blocks[op] and not (op == HYPERCACHE_FETCH and is_plain_fetch(request, &engine.reader.arguments[request.first])):
         return False
     if (
         request.end - request.begin > PENDING_BATCH_BYTES

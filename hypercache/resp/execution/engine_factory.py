@@ -47,6 +47,8 @@ def _core_for(server: ServerContext) -> Any:
 
     built_in = _built_in_functions()
     served = {name: entry for name, entry in server.table.commands.items() if entry.function is built_in.get(name)}
+    if server.local.fill_leases is None:
+        served.pop("hypercache.fetch", None)
     core = SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
     entries = [each for entry in server.table.commands.values() for each in (entry, *entry.subcommands.values())]
     direct = frozenset(each.name for each in entries if each.direct)
