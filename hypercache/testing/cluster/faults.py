@@ -61,6 +61,8 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
     blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
     storm: float = 0.0  # for a while, many quorum requests are dropped or duplicated
+    # The second fault of `double`: its delay in seconds, its kind and its duration. By default they are random.
+    second: tuple[float, str, float] | None = None
     singly: bool = False  # whether a node fails only while all others are in sync
     # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
     away: tuple[float, float] = (1.0, 3.0)
@@ -152,10 +154,13 @@ class ClusterNemesis:
         first, second = self._random.sample(list(self._world.hosts.values()), 2)
         self._kill(first)
         # At once, during the failover, or after it.
-        self._scheduler.after(self._random.choice((0.0, self._random.uniform(1.0, 3.0), 5.0)), self._second_fault, first, second)
+        delay = self._random.choice((0.0, self._random.uniform(1.0, 3.0), 5.0))
+        self._scheduler.after(self._faults.second[0] if self._faults.second else delay, self._second_fault, first, second)
 
     def _second_fault(self, first: Host, second: Host) -> None:
         kind, seconds = self._random.choice(("kill", "stop", "sleep", "isolate")), self._random.choice((0.05, 3.0))
+        if self._faults.second:
+            _, kind, seconds = self._faults.second
         self._world.trace(f"second fault: {kind} node {second.number} for {seconds} s")
 
         if kind == "kill":
