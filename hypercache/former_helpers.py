@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from hypercache.wire.extension import Trace
     from hypercache.wire.messages import QuorumRecord
 
+QUORUM_DRAIN_POLL_SECONDS: Final = 0.001
 _SPECS: Final = setting_specs().items()
 SIZES: Final = frozenset(name for name, spec in _SPECS if spec.unit == "bytes")
 LOWEST: Final = {name: spec.min for name, spec in _SPECS if spec.min}

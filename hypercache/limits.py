@@ -220,6 +220,8 @@ REPLICATION_OUTBOX_DISCOUNT_COUNT: Final = 16
 # How long a reply that is synced to disk also waits for a replica, while large changes are in transit.
 BULK_WAIT_SECONDS: Final = 60.0
 BULK_POLL_SECONDS: Final = 0.005
+WAIT_RESPONSE_SECONDS: Final = 0.25
+"""A node that counts its replicas for WAIT responds after this time, even if it still waits for acks."""
 REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 # If at least this many keys are queued, their records are sent in batches of up to this many records and about this many bytes.
@@ -327,7 +329,6 @@ TAKEOVER_RETRY_SECONDS: Final = 0.5
 QUORUM_TICK_SECONDS: Final = 0.1
 # Before a planned change of primaries: how long pending writes may take to finish, and how long new commands are held back.
 QUORUM_DRAIN_SECONDS: Final = 0.5
-QUORUM_DRAIN_POLL_SECONDS: Final = 0.001
 QUORUM_PAUSE_SECONDS: Final = 1.5
 # A replica stops waiting to catch up with a slot whose takeover has lasted for so many leases.
 QUORUM_STUCK_LEASES_COUNT: Final = 4

@@ -77,8 +77,8 @@ DIFFERENCES = {
     "slowlog|get": "lists the commands that this node ran",
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
-    "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async), on all nodes",
-    "waitaof": "covers the same writes as WAIT, and [starts an fsync](../guide/persistence.md#waiting-for-the-disk) itself",
+    "wait": "covers [the connection's earlier writes to the store](../guide/stores.md#level-async), on whichever nodes they ran",
+    "waitaof": "covers all earlier writes to the store, and [starts an fsync](../guide/persistence.md#waiting-for-the-disk) itself",
     "watch": (
         "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys. "
         "In a `raft` store, it misses writes that commit during EXEC itself and restore both the value and the TTL"

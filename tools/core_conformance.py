@@ -42,8 +42,11 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.replication.stream.unit_feed import UnitFeed
     from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.replication.wait import ReplicaAcks
     from hypercache.resp.acl.account import Account
     from hypercache.resp.acl.permissions import Grants, Permissions
+    from hypercache.resp.client_writes import ClientWrites
+    from hypercache.resp.commands.cluster.wait import WaitService
     from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
@@ -57,6 +60,7 @@ if TYPE_CHECKING:
     from hypercache.resp.pubsub.remote import NoRemoteChannels
     from hypercache.resp.pubsub.tracking import Trackers
     from hypercache.resp.session import Session
+    from hypercache.resp.state.cluster import ClusterServices
     from hypercache.resp.state.stats import ServerStats
     from hypercache.resp.stats.histogram import Durations
     from hypercache.resp.stats.slowlog_monitor import CommandMonitor
@@ -78,6 +82,7 @@ if TYPE_CHECKING:
     from hypercache.store.tombstones import Tombstones
     from hypercache.values.encoding_limits import Packing
     from hypercache.values.tags import Tagged
+    from hypercache.waiters import Waiters
     from hypercache.wire.decoder import Decoder
     from hypercache.wire.kinds import Count, Entries, Fixed, Length, Number
     from hypercache.wire.messages import CommandReply
@@ -109,6 +114,11 @@ if TYPE_CHECKING:
     permissions: list[contracts.PermissionsLike] = [cast("Permissions", ...)]
     account: list[contracts.AccountLike] = [cast("Account", ...)]
     transaction: list[contracts.TransactionLike[Command]] = [cast("Transaction", ...)]
+    client_writes: list[contracts.ClientWritesLike] = [cast("ClientWrites", ...)]
+    waiters: list[contracts.WaitersLike] = [cast("Waiters", ...)]
+    replica_acks: list[contracts.ReplicaAcksLike[StoreLike]] = [cast("ReplicaAcks", ...)]
+    wait_service: list[contracts.WaitServiceLike[StoreLike]] = [cast("WaitService", ...)]
+    cluster_services: list[contracts.ClusterServicesLike[StoreLike]] = [cast("ClusterServices", ...)]
     session: list[contracts.SessionLike[StoreLike]] = [cast("Session", ...)]
     parser: list[contracts.ParserLike] = [cast("RequestParser", ...)]
     engine: list[contracts.EngineLike[Command]] = [cast("Engine", ...)]

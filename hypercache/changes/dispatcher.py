@@ -146,7 +146,7 @@ class Changes:
         if (
             self.active
             and not self._scheduled
-            and (self._reported or self._invalidation_sinks or self._awaited() or self._has_changed())
+            and (self._reported or self._invalidation_sinks or self._awaited() or self.has_changed())
         ):
             self.schedule_dispatch()
 
@@ -155,7 +155,8 @@ class Changes:
         if self._invalidation_sinks:
             self.schedule_dispatch()
 
-    def _has_changed(self) -> bool:
+    def has_changed(self) -> bool:
+        """Return whether a journal or a floor has changes that the sinks have not seen."""
         for store in self._keyspace.stores.values():
             if store.dirty or store.received or store.floor != self._floors.get(store.name, 0):
                 return True

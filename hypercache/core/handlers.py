@@ -41,6 +41,10 @@ class ReplicationFastPath(ABC):
     def finish_unit(self, link: Any, batch: bytes, first: int, now_ms: int) -> bool:
         """Apply the records of a unit from index ``first`` on. Return False if the message must go to ``handle``."""
 
+    def owes_acks(self, link: Any) -> bool:
+        """Return True if a request for acknowledgements must go to ``handle``, because that has batched some itself."""
+        return True
+
     @abstractmethod
     def watch(self, conn: Any) -> None:
         """Make sure that the acknowledgements that the core has batched on a connection are sent in time."""

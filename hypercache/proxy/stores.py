@@ -13,6 +13,7 @@ from hypercache.raft_stores.named_stores import await_switch, request_of, shardi
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.acl.account import NODE, Account
+from hypercache.resp.client_writes import ClientWrites
 from hypercache.resp.definitions import MemberFacts, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
 from hypercache.store import DEFAULT_STORE
@@ -44,6 +45,7 @@ class _InternalSession(msgspec.Struct, frozen=True):
     account: Account = NODE
     tracking: None = None
     import_source: bool = False
+    writes: ClientWrites = msgspec.field(default_factory=ClientWrites)
 
 
 class ClusterClient:

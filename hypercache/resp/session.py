@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.acl.account import NODE
+from hypercache.resp.client_writes import ClientWrites
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -77,6 +78,7 @@ class Session:
         "waited_ns",
         "watched",
         "withheld_error",
+        "writes",
     )
 
     def __init__(self, client_id: int, keyspace: KeyspaceLike, server: ServerContext, now_ms: int) -> None:
@@ -85,6 +87,7 @@ class Session:
         self.server = server
         # `copied_ms` and `synced_ms`: time of the client's last WAIT and WAITAOF, in Unix milliseconds.
         self.connected_ms = self.last_ms = self.copied_ms = self.synced_ms = now_ms
+        self.writes = ClientWrites()
         # `waited_ns`: how long the next commands waited for the Raft log's read barrier.
         self.commands = self.waited_ns = 0
         self.last_command = "NULL"

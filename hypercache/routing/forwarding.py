@@ -198,6 +198,8 @@ class Forwarding:
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
+        if not all("readonly" in task.entry.flags for task in tasks):
+            session.writes.wrote(node)
         tracking, store = session.tracking, session.store.name
         own: tuple[bytes, ...] = ()
         if tracking is not None:

@@ -577,6 +577,7 @@ class Router:
         entries = [task.entry for task in tasks]
         requests = [task.request for task in tasks]
         call = self.bounded(session, tasks[0].sink.call)
+        session.writes.may_have_written()
 
         def done(replies: list[bytes]) -> None:
             moved = []

@@ -35,6 +35,11 @@ class SimulatedClient:
         self._host.call_soon(self._connection.ask, *encoded(command))
         return self.replies
 
+    def send_all(self, *commands: Sequence[object]) -> list[Any]:
+        """Send commands in one write, and return `replies`."""
+        self._host.call_soon(self._connection.ask_all, [encoded(each) for each in commands])
+        return self.replies
+
     def ask(self, *command: object) -> Any:
         self._cluster.wait_reply(self.send(*command))
         return self.replies.pop()

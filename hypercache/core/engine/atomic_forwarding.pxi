@@ -226,6 +226,8 @@ cdef bint start_remote_exec(Engine engine, const char* base, size_t size, Reques
         queue.flush()
     pending = PendingBatch(engine)
     pending.writes = True
+    if pos + 1 < found:
+        pending.replicas = replicas_to_query(engine, &requests[pos + 1])
     queue.busy += 1
     try:
         forward_exec(queue, pending, node)

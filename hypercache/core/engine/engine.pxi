@@ -66,6 +66,8 @@ cdef class Engine:
     cdef int64_t runs, last_ms
     cdef size_t replies_max
     cdef int last_op
+    # The `SharedState.write_marks` of the local commands that the session does not know of yet.
+    cdef uint8_t write_marks
     cdef public bint returns_chunks
     # Large strings in the replies, as bytes or memoryviews, each with its offset in the reply buffer; or None.
     cdef list large_strings
@@ -99,7 +101,7 @@ cdef class Engine:
     @property
     def blocked(self):
         """Whether the request that waits is a blocking command, which may wait without limit."""
-        return self.waits and self.pending is None and self.python_engine.blocked
+        return self.waits and (self.python_engine.blocked if self.pending is None else self.pending.blocks)
 
     @property
     def behind(self):
@@ -139,6 +141,16 @@ cdef class Engine:
                 session.last_command = self.core.entries[self.last_op].name
             self.runs, self.last_op = 0, -1
         session.last_ms = max(session.last_ms, self.last_ms)
+        self.report_writes()
+
+    cdef inline int report_writes(self) except -1:
+        """Tell the session that commands may have written here."""
+        if self.write_marks & IS_WRITE:
+            self.session.writes.wrote()
+        elif self.write_marks:
+            self.session.writes.may_have_written()
+        self.write_marks = 0
+        return 0
 
     def feed(self, bytes data not None, int64_t now_ms):
         """Run received data. Return the replies as bytes or, with `returns_chunks` and large strings, as a list of chunks."""
@@ -381,6 +393,8 @@ cdef class Engine:
                 return False
             return start_remote_exec(self, base, size, requests, pos, found)
         if self.table.direct:
+            if requests[pos].op == self.core.wait_op or requests[pos].op == self.core.copied_op:
+                return start_replica_count(self, &requests[pos])
             if self.owns == NULL or not is_remote(self, &requests[pos]):
                 return False
             return start_pending_batch(self, base, size, requests, pos, found)
@@ -662,9 +676,9 @@ cdef class Engine:
         cdef int pos
         if request.op < 0 or not self.plain or self.core.paused or not self.uses_table(request.op):
             if self.relays and request.op >= 0 and self.table.direct and not self.core.paused:
-                # A proxy only queues transactions.
+                # A proxy only queues transactions and runs WAIT.
                 return self.queue is not None or (
-                    request.op == self.core.multi_op and (self.allows == NULL or self.is_permitted(request))
+                    request.op in (self.core.multi_op, self.core.wait_op) and (self.allows == NULL or self.is_permitted(request))
                 )
             return (
                 request.op == self.core.publish_op
@@ -679,8 +693,8 @@ cdef class Engine:
             return False
         if self.table.source_needs and needs_source(self, request, &self.reader.arguments[request.first]):
             return False
-        if request.op == self.core.batch_op:
-            # `run_batch` checks its keys.
+        if request.op == self.core.batch_op or request.op == self.core.wait_op:
+            # `run_batch` checks its keys, and WAIT has none.
             return True
         if self.core.may_span[request.op] and concerns_sharding(self, request):
             return False
@@ -762,6 +776,8 @@ cdef class Engine:
         if core.changes_session[op]:
             self.note()
             session.last_command = core.entries[op].name
+        elif op == core.wait_op:
+            self.report_writes()
         try:
             reply = function(session, arguments)
         except Exception as failure:
@@ -773,6 +789,9 @@ cdef class Engine:
         now = monotonic_ns()
         took = max(<int64_t>0, now - core.since_ns)
         core.since_ns = now
+        if reply is None and op == core.wait_op and self.router is not None:
+            start_deferred(self, op)
+            return True
         if reply is None:
             self.add_python_replies(self.python_engine.defer_reply(arguments, took), out)
             return True
@@ -1008,6 +1027,7 @@ cdef inline int run_in_core(Engine engine, Request* request, int count, OutputBu
     Sets ``stops`` if the requests after them must wait.
     """
     cdef int ran
+    engine.write_marks |= engine.core.write_marks[request.op]
     if engine.queue is not None:
         ran = 1 if run_in_multi(engine, request, out) else 0
     elif request.op == engine.core.multi_op:

@@ -259,6 +259,9 @@ cdef class EventLoop:
     cdef int64_t timer_ns
     # The forward queue to flush at the end of the round, or None.
     cdef ForwardQueue forward_queue
+    # The functions to call at the end of the round, and whether more may be added.
+    cdef list round_calls
+    cdef bint accepts_calls
     # True if a callback waits for the end of this iteration; the loop then does not wait for requests.
     cdef bint has_pending_call
 
@@ -273,6 +276,7 @@ cdef class EventLoop:
                 PyErr_SetFromErrno(OSError)
         self.busy_wait_ns, self.longest_ns = <int64_t>(busy_wait * 1e9), <int64_t>((longest or busy_wait) * 1e9)
         self.changed = {}
+        self.round_calls = []
         self.readers = []
         self.replied = []
         self.clients = []
@@ -320,6 +324,12 @@ cdef class EventLoop:
             self.has_pending_call = True
         else:
             self.end_ns = min(self.end_ns, monotonic_ns() + <int64_t>(seconds * 1e9))
+
+    def call_after_round(self, function):
+        """Call a function at the end of this round, before its replies are sent. Return False if no round is running."""
+        if self.accepts_calls:
+            self.round_calls.append(function)
+        return self.accepts_calls
 
     cdef inline int check_python_calls(self, SharedState core) except -1:
         """Shorten the iteration if Python ran a command: a plug-in may have scheduled work on the reactor."""
@@ -413,7 +423,7 @@ cdef class EventLoop:
         """Read each ready socket once. Return the events that Python must handle, or None."""
         cdef list others = None
         cdef int i, fd, busy = 0
-        self.serving = True
+        self.serving = self.accepts_calls = True
         for i in range(count):
             fd = events[i].data.fd
             conn = self.clients[fd] if fd < len(self.clients) else None
@@ -452,6 +462,13 @@ cdef class EventLoop:
         """Send the round's output. Forwarded requests go first, because clients wait for their responses."""
         self.serving = False
         self.flush_forwards()
+        while self.round_calls:
+            # A call may resume clients. After an exception, `recover` runs the remaining ones.
+            self.serving = True
+            self.round_calls.pop(0)()
+            self.serving = False
+            self.flush_forwards()
+        self.accepts_calls = False
         return self.send_replies()
 
     cdef inline int flush_forwards(self) except -1:
@@ -717,7 +734,8 @@ cdef class EventLoop:
                 <size_t>sent < out.size
                 or engine.closing
                 or engine.large
-                or (engine.waits and (pending is None or engine.buffered_size))
+                # A WAIT stays in the input until its count arrives.
+                or (engine.waits and (pending is None or engine.buffered_size > (READ_BYTES if pending.replicas else 0)))
             ):
                 self.clients[fd] = None
                 self.fast_path_only = False

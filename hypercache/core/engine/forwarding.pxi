@@ -59,6 +59,8 @@ cdef class ForwardQueue:
     cdef dict bundles
     # Batches to submit to reply barriers and Raft logs (`reply_barrier.pxi`).
     cdef list barrier_batches
+    # The counts that clients of this round wait for (`wait.pxi`).
+    cdef list replica_counts
     # Number and total size of the queued commands.
     cdef int count
     cdef size_t size
@@ -73,13 +75,14 @@ cdef class ForwardQueue:
         self.connections = {}
         self.bundles = {}
         self.barrier_batches = []
+        self.replica_counts = []
 
-    cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes, PendingBatch owner):
+    cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes, int replicas, PendingBatch owner):
         """Return the batch for a node: the one that all connections share, or with an `owner`, one of its own."""
-        key = (node, store, resp3, writes, owner)
+        key = (node, store, resp3, writes, replicas, owner)
         batch = self.bundles.get(key)
         if batch is None:
-            batch = self.bundles[key] = NodeBatch(self, node, store, resp3, writes)
+            batch = self.bundles[key] = NodeBatch(self, node, store, resp3, writes, replicas)
         return <NodeBatch>batch
 
     cdef object lane_for(self, Engine engine):
@@ -127,11 +130,14 @@ cdef class ForwardQueue:
         return True
 
     cdef int hand_in(self) except -1:
-        """Submit all complete batches to their barriers and logs. No connection resumes meanwhile."""
+        """Submit all complete batches to their barriers and logs, and start the counts. No connection resumes meanwhile."""
+        cdef ReplicaCount count
         self.busy += 1
         self.admitting = None
         try:
             submit_all(self.barrier_batches)
+            for count in self.replica_counts:
+                count.start()
         finally:
             self.busy -= 1
         return 0
@@ -140,19 +146,24 @@ cdef class ForwardQueue:
         """Send everything, unless a caller is still adding commands; that caller flushes later."""
         cdef dict bundles
         cdef BarrierBatch batch
-        while (self.bundles or self.barrier_batches) and not (self.busy or self.loop_will_flush):
+        cdef ReplicaCount count
+        while (self.bundles or self.barrier_batches or self.replica_counts) and not (self.busy or self.loop_will_flush):
             bundles, self.bundles = self.bundles, {}
             self.count = self.size = 0
             for bundle in bundles.values():
+                add_copies_query(bundle)
                 if not self.send(bundle):
                     self.fallback.send(bundle)
             self.hand_in()
             gated, self.barrier_batches = self.barrier_batches, []
+            counts, self.replica_counts = self.replica_counts, []
             self.busy += 1
             try:
                 for batch in gated:
                     if batch.is_answered:
                         batch.released(batch.outcome)
+                for count in counts:
+                    count.release()
             finally:
                 self.busy -= 1
         return 0
@@ -178,15 +189,18 @@ cdef class NodeBatch:
     cdef readonly bint writes
     cdef readonly list written
     cdef public double deadline
+    # The number of replicas that its clients' next command, WAIT, asks for; 0 if there is no such command (`wait.pxi`).
+    cdef int replicas
     cdef list forwarded_batches
     cdef OutputBuffer out
 
-    def __cinit__(self, ForwardQueue queue, node, store, bint resp3, bint writes):
+    def __cinit__(self, ForwardQueue queue, node, store, bint resp3, bint writes, int replicas=0):
         self.forward_queue = queue
         self.node = node
         self.store = store
         self.resp = 3 if resp3 else 2
         self.writes = writes
+        self.replicas = replicas
         self.written = []
         self.forwarded_batches = []
 
@@ -237,6 +251,7 @@ cdef class NodeBatch:
         cdef int found
         cdef bint valid = True, plain
         cdef list left = []
+        cdef int64_t copies = split_copies_reply(self, ptr, &size) if self.replicas else -1
         self.forward_queue.busy += 1
         try:
             for forwarded_batch in self.forwarded_batches:
@@ -253,6 +268,8 @@ cdef class NodeBatch:
                     found += 1
                 joined = forwarded_batch.close()
                 if valid and plain and found == forwarded_batch.count:
+                    if copies >= 0 and forwarded_batch.may_write:
+                        report_copies(forwarded_batch, copies)
                     forwarded_batch.settle(replies, begin, end)
                 else:
                     left.append((forwarded_batch, replies[begin:end] if valid else None))
@@ -289,6 +306,8 @@ cdef class ForwardedBatch:
     cdef NodeBatch bundle
     cdef readonly int count
     cdef readonly bint joins
+    # Whether the client's session knows that the node may run a write.
+    cdef bint may_write
     # For GETs that others may join: their keys, the dict that indexes them, and the batch's sequence number. `joined` has (index of
     # the GET, waiting batch) pairs, or is None.
     cdef list keys, joined
@@ -377,6 +396,9 @@ cdef class PendingBatch:
     cdef bint writes
     # Whether a command may wait for a loader or the storage tier on its primary. It must not delay those of other connections.
     cdef bint may_wait
+    # Whether it is a single command that may wait without limit, and the replicas to count for a WAIT that follows it.
+    cdef bint blocks
+    cdef int replicas
     # Whether Python has supplied some of the replies, which may then close the connection.
     cdef bint may_have_errors
     # Replies of the commands that ran locally, and their large strings in the format that `Engine` uses.
@@ -389,6 +411,8 @@ cdef class PendingBatch:
     cdef EventLoop loop
     cdef ClientConnection conn
     cdef int fd
+    # For forwarded commands, the response that it completes; None if Python responds.
+    cdef PendingResponse response
 
     def __cinit__(self, Engine engine):
         self.engine = engine
@@ -434,7 +458,9 @@ cdef class PendingBatch:
         if engine.feeding:
             # `run_and_flush` resumes it, after the replies that it already has.
             return 0
-        if self.loop is not None and not engine.finishing and self.loop.clients[self.fd] is self.conn:
+        if self.response is not None:
+            self.response.send()
+        elif self.loop is not None and not engine.finishing and self.loop.clients[self.fd] is self.conn:
             self.loop.run(self.fd, self.conn, NULL, 0)
         else:
             engine.python_engine.wake()
@@ -447,7 +473,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     cdef ForwardQueue queue
     cdef list long_texts = engine.large_strings
     cdef size_t long_bytes = engine.large_bytes
-    cdef int index, status = PARSE_COMPLETE
+    cdef int index, replicas = 0, status = PARSE_COMPLETE
     cdef bint writes = False, are_gets = engine.relays
     cdef bint guarded = engine.table.guarded
     if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
@@ -455,8 +481,9 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     if not find_primaries(engine, &requests[pos], guarded):
         return False
     for index in range(pos, found):
-        if index > pos and requests[index].op == engine.core.multi_op:
-            # The transaction starts the next pending batch.
+        if index > pos and requests[index].op in (engine.core.multi_op, engine.core.wait_op):
+            # It starts the next pending batch.
+            replicas = 0 if guarded or are_gets else replicas_to_query(engine, &requests[index])
             found, status = index, PARSE_INCOMPLETE
             break
         if not is_batchable(engine, &requests[index]):
@@ -475,7 +502,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     if queue.count > QUEUED_MAX_COUNT or queue.size > QUEUED_MAX_BYTES:
         queue.flush()
     pending = PendingBatch(engine)
-    pending.writes = writes
+    pending.writes, pending.replicas = writes, replicas
     if engine.table.source_needs:
         pending.may_wait = may_wait_for_source(engine, &requests[pos], found - pos)
         # That holds only for these requests.
@@ -687,7 +714,7 @@ cdef inline int forwarded_batch_for(ForwardQueue forward_queue, PendingBatch pen
     forwarded_batch = ForwardedBatch()
     forwarded_batch.pending = pending
     forwarded_batch.bundle = forward_queue.bundle_for(
-        node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None
+        node, engine.store.name, engine.resp3, pending.writes, pending.replicas, pending if pending.may_wait else None
     )
     forwarded_batch.first = forwarded_batch.last = forwarded_batch.bundle.out.size
     forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
@@ -706,6 +733,9 @@ cdef inline int count_forwarded(ForwardQueue queue, PendingBatch pending, int in
     forwarded_batch.count += 1
     forwarded_batch.last = end
     pending.engine.last_op = op
+    if pending.engine.core.write_marks[op] and not forwarded_batch.may_write:
+        forwarded_batch.may_write = True
+        pending.engine.session.writes.wrote(forwarded_batch.bundle.node)
     return pending.add(index, op)
 
 
@@ -754,6 +784,7 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
     """Run one local command."""
     cdef SharedState core = engine.core
     cdef bytes text
+    engine.write_marks |= core.write_marks[request.op]
     if engine.table.notifies or (engine.table.readable and not core.only_reads[request.op]) or not engine.execute(request, out):
         core.has_called = True
         call = engine.python_engine.call_at_once

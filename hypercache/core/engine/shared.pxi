@@ -13,11 +13,15 @@ cdef enum:
     DURATIONS_COUNT = 20
     IF_PREFIXED = 2
     PREFIXES_MAX_COUNT = 8
+    # Bits of `SharedState.write_marks`.
+    MAY_WRITE = 1
+    IS_WRITE = 2
 
 
 cdef class EventLoop
 cdef class PendingBatch
 cdef class BarrierBatch
+cdef class PendingResponse
 cdef class ForwardQueue
 cdef class ClientConnection
 cdef class LuaRuntime
@@ -86,9 +90,11 @@ cdef class SharedState:
     # Whether it may change the session's state, has one key at a fixed position, and may be queued in a compiled transaction.
     cdef bint[COMMANDS_MAX_COUNT] changes_session, has_slot, on_data
     cdef bint[COMMANDS_MAX_COUNT] may_publish
+    # What a later WAIT must know of it (`hypercache.resp.client_writes`).
+    cdef uint8_t[COMMANDS_MAX_COUNT] write_marks
     # For a script command, 1 + the index of its lookup function.
     cdef int[COMMANDS_MAX_COUNT] runs_scripts
-    cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op, batch_op
+    cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op, batch_op, wait_op, copied_op
     # A transaction object for reuse, and the number of queued commands that have not run.
     cdef Transaction spare_queue
     cdef int64_t queued
@@ -148,6 +154,7 @@ cdef class SharedState:
                 self.register(index, entry, entry.only_runs)
         self.known = OPS_COUNT
         self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = self.batch_op = -2
+        self.wait_op = self.copied_op = -2
         for entry in commands:
             # In scripts, TIME is an ordinary command.
             is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in SPECIAL_COMMANDS)
@@ -173,6 +180,13 @@ cdef class SharedState:
                     self.select_op = self.known
                 elif entry.name == "hypercache.batch":
                     self.batch_op = self.known
+                elif entry.name == "wait" and own.get(entry.name) is entry:
+                    self.wait_op = self.known
+                    self.write_marks[self.known] = 0
+                self.known += 1
+            elif entry.name == "hypercache.copied" and own.get(entry.name) is entry and self.known < COMMANDS_MAX_COUNT:
+                self.copied_op = self.known
+                self.register(self.known, entry, False)
                 self.known += 1
             elif entry.subcommands and self.known < COMMANDS_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
                 op = self.known
@@ -222,6 +236,8 @@ cdef class SharedState:
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
         self.only_reads[op] = entry.only_runs and "readonly" in entry.flags and entry.name != "pfcount"
         self.may_publish[op] = entry.may_publish
+        is_write = self.writes[op] or entry.runs_script or entry.name == "exec"
+        self.write_marks[op] = 0 if "readonly" in entry.flags else MAY_WRITE | (IS_WRITE if is_write else 0)
         self.reaches_keys[op] = entry.reaches is not None
         self.needs[op] = entry.needs
         self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])
@@ -250,7 +266,7 @@ cdef class SharedState:
 
     cpdef hand_in(self):
         """Submit pending batches before a script starts: barriers replicate all changes, even those of a suspended script."""
-        if self.forward_queue is not None and self.forward_queue.barrier_batches:
+        if self.forward_queue is not None and (self.forward_queue.barrier_batches or self.forward_queue.replica_counts):
             self.forward_queue.hand_in()
 
     def allowed_by(self, grants):

@@ -68,12 +68,13 @@ cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
     if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or ptr[0] not in (UNIT_OPERATION, RECORDS_OPERATION):
         return False
     head_size = UNIT_HEAD_BYTES if ptr[0] == UNIT_OPERATION else 0
-    # A message without records requests acks or only reports a position.
-    if hc_u32(ptr + 2) != head_size or hc_u32(ptr + 6) <= BATCH_HEAD_BYTES:
-        return False
-    if frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
+    if hc_u32(ptr + 2) != head_size or frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
         return False
     batch = ptr + REPLICATE_HEAD_BYTES + ptr[1] + head_size
+    if hc_u32(ptr + 6) <= BATCH_HEAD_BYTES:
+        # A message without records requests acks or only reports a position.
+        is_request = not head_size and hc_u32(ptr + 6) == BATCH_HEAD_BYTES and not batch[0] and not hc_u32(batch + 1)
+        return is_request and handle_ack_request(conn, frame)
     target = target_for(conn, ptr)
     if target is None or (target.stream is None) != (head_size == 0):
         return False
@@ -85,6 +86,16 @@ cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
         return False
     queue_ack(conn, frame.exchange)
     conn.note_change(target.table)
+    return True
+
+
+cdef bint handle_ack_request(PeerConnection conn, Frame* frame) except -1:
+    """Send the pending acks, together with one for the request itself."""
+    if target_for(conn, frame.body) is None or conn.handler_for(REPLICATE_DATA).owes_acks(conn.peer):
+        return False
+    hc_put32(<uint8_t*>reserve(&conn.unacked, 4), frame.exchange)
+    conn.unacked.size += 4
+    conn.add_acks()
     return True
 
 

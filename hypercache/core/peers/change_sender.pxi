@@ -4,7 +4,7 @@
 # it directly. Each message enters the replica's send window like any other, so Python handles all failures.
 # `hypercache.replication.stream.unit_feed` is the reference implementation, and sends the units that need several messages.
 
-from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
+from hypercache.limits import REQUEST_TIMEOUT_SECONDS, UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
 
 cdef Py_ssize_t UNIT_BATCH_MAX_BYTES = UNIT_MAX_BYTES // 4
 cdef size_t BATCHED_VALUE_MAX_BYTES = DELTA_VALUE_MIN_BYTES
@@ -18,6 +18,7 @@ cdef class ReplicaSender:
     Args:
         peer: the replica's `hypercache.replication.stream.peer_feed.PeerFeed`.
         plans: the replicator's cached plans. It empties the dict when a feed has work.
+        progress: the `hypercache.waiters.Waiters` that an ack may wake; None for none.
     """
 
     cdef Sender conn
@@ -25,13 +26,16 @@ cdef class ReplicaSender:
     # Methods of the window, looked up once.
     cdef object stays_open, add_unit, confirm_unit
     cdef dict plans
+    cdef object progress
+    cdef dict waiting
     cdef double timeout
     cdef bint backs_off
     # The message being built for it, and the keys in that message.
     cdef RecordBatch batch
     cdef list keys
 
-    def __cinit__(self, peer, dict plans not None):
+    def __cinit__(self, peer, dict plans not None, progress=None):
+        self.progress, self.waiting = progress, None if progress is None else progress.waiting
         self.conn, self.window, self.on_response = peer.link.conn, peer.feed.window, peer.on_response
         self.stays_open, self.add_unit, self.confirm_unit = self.window.stays_open, self.window.add_unit, self.window.confirm_unit
         self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, peer.feed.backs_off
@@ -44,6 +48,8 @@ cdef class ReplicaSender:
         if not self.plans or self.backs_off:
             return False
         self.confirm_unit(number)
+        if self.waiting:
+            self.progress.check_soon()
         return True
 
     cdef bint can_send(self, size_t size) except -1:
@@ -99,8 +105,8 @@ cdef class ChangeSender:
         self.plan_for, self.next_round = replicator.plan_for, replicator.next_round
         self.stores, self.make_change, self.make_keys, self.make_sent = stores, make_change, make_keys, make_sent
 
-    cpdef send_journal(self, Table table):
-        """Send a table's whole journal and empty it, or leave all of it to Python."""
+    cpdef send_journal(self, Table table, bint requests_acks=False):
+        """Send a table's whole journal and empty it, or leave all of it to Python. ``requests_acks`` is as for `send`."""
         cdef ReplicationPlan plan
         cdef dict dirty = table.dirty
         if not dirty or table.received or table.invalidated or self.traced.traces or self.changes.script_suspended():
@@ -117,7 +123,7 @@ cdef class ChangeSender:
             self.plans[table] = plan
         retimed = [key for key, follows in dirty.items() if follows]
         # A revision needs a change with its own stamp (`hypercache.changes.journal`).
-        if (not retimed or min(dirty.values()) >= 0) and self.send(plan, list(dirty), retimed):
+        if (not retimed or min(dirty.values()) >= 0) and self.send(plan, list(dirty), retimed, requests_acks):
             dirty.clear()
 
     cpdef bint has_left(self, Table table) except -1:
@@ -129,10 +135,11 @@ cdef class ChangeSender:
                 return True
         return False
 
-    cpdef bint send(self, ReplicationPlan plan, list keys, list retimed) except -1:
+    cpdef bint send(self, ReplicationPlan plan, list keys, list retimed, bint requests_acks=False) except -1:
         """Send each replica a unit with the current state of its keys. Return False if Python must send the keys instead.
 
-        ``retimed`` are the keys of which only the deadline has changed.
+        ``retimed`` are the keys of which only the deadline has changed. With ``requests_acks``, an ack request follows each
+        unit in the same write.
         """
         cdef Table table = plan.store.table
         cdef ReplicaSender sender
@@ -148,7 +155,7 @@ cdef class ChangeSender:
             for sender in plan.builders:
                 sender.keys = keys if plan.targets is None else []
                 begin_batch(&sender.batch, plan.store.name, UNIT_BATCH_MAX_BYTES)
-            return self.encode(plan, table, keys, change) and self.transmit(plan, table, change)
+            return self.encode(plan, table, keys, change) and self.transmit(plan, table, change, requests_acks)
         finally:
             for sender in plan.builders:
                 sender.keys = None
@@ -178,7 +185,7 @@ cdef class ChangeSender:
                 return False
         return not is_batch_full(&sender.batch)
 
-    cdef bint transmit(self, ReplicationPlan plan, Table table, change) except -1:
+    cdef bint transmit(self, ReplicationPlan plan, Table table, change, bint requests_acks) except -1:
         """Send the batches. Return False, with nothing sent, if a replica cannot take its batch now."""
         cdef ReplicaSender sender, builder, source = None
         cdef uint64_t position, settled, previous, source_previous = 0
@@ -212,8 +219,34 @@ cdef class ChangeSender:
             sender.add_unit(number, sent)
             sender.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, sender, sender.timeout)
         for sender in plan.recipients:
+            if requests_acks and sender.window.last_sent == boxed_position:
+                add_ack_request(sender.conn, plan.store.name, position)
             sender.conn.send(True)
         return True
+
+
+cdef int add_ack_request(Sender conn, str store, uint64_t position) except -1:
+    """Append a batch without records, which makes the peer send its pending acks. It needs no retry, so it is in no window."""
+    cdef uint32_t number = conn.next_number()
+    cdef bytes name = store.encode()
+    cdef size_t size = REPLICATE_HEAD_BYTES + PyBytes_GET_SIZE(name) + BATCH_HEAD_BYTES
+    cdef uint8_t* ptr
+    if number:
+        conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
+        ptr = <uint8_t*>reserve(&conn.out, size)
+        memset(ptr, 0, size)
+        ptr[0], ptr[1] = RECORDS_OPERATION, <uint8_t>PyBytes_GET_SIZE(name)
+        hc_put32(ptr + 6, BATCH_HEAD_BYTES)
+        memcpy(ptr + REPLICATE_HEAD_BYTES, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
+        conn.out.size += size
+        conn.end()
+        conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, _ignore_response, REQUEST_TIMEOUT_SECONDS)
+        conn.prompted_position = position
+    return 0
+
+
+def _ignore_response(number, response):
+    """The sink of an ack request."""
 
 
 cdef bint encode_large_string(RecordBatch* batch, store, Table table, bytes key, size_t count) except -1:

@@ -43,7 +43,6 @@ cdef bint handle_quorum_write(PeerConnection conn, Frame* frame) except -1:
     handler = conn.handler_for(QUORUM_WRITE)
     if not isinstance(handler, QuorumFastPath) or frame.flags != IS_NUMBERED:
         return False
-    conn.fast_path_only = False
     try:
         answer = handler.write_packed(conn.peer, PyBytes_FromStringAndSize(<const char*>frame.body, frame.size), conn.now_ms)
     except Exception:
@@ -51,10 +50,12 @@ cdef bint handle_quorum_write(PeerConnection conn, Frame* frame) except -1:
         answer = conn.responder.internal_error(QUORUM_WRITE)
     if answer is None:
         return False
+    conn.link.changed()
+    conn.check_scheduled()
     if answer is not handler.success or not conn.put(answer, IS_NUMBERED | IS_REPLY, frame.exchange):
+        conn.fast_path_only = False
         conn.send(False)
         conn.link.answer(answer, QUORUM_WRITE, frame.exchange)
-    conn.link.changed()
     return True
 
 
@@ -66,8 +67,8 @@ cdef bint handle_quorum_written(PeerConnection conn, Frame* frame) except -1:
     sink = conn.sink_of(frame.exchange, QUORUM_WRITTEN, conn.now) if isinstance(handler, QuorumFastPath) else None
     if sink is None:
         return False
-    conn.fast_path_only = False
     conn.deliver(sink, frame.exchange, handler.success)
     # The released clients may have run their next commands.
     conn.link.changed()
+    conn.check_scheduled()
     return True

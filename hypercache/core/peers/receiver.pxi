@@ -295,6 +295,11 @@ cdef class PeerConnection(Sender):
             self.link.sink_failed()
         return 0
 
+    cdef inline void check_scheduled(self) noexcept:
+        """Leave the fast path if a handler may have scheduled work, with which this read's responses are then sent."""
+        if self.loop is None or self.loop.has_pending_call:
+            self.fast_path_only = False
+
     cdef int note_change(self, Table table) except -1:
         """Schedule replication and notification of a table's changes, if it has any."""
         if not (table.dirty or table.received or table.invalidated):
@@ -383,7 +388,7 @@ cdef class CommandExecutor:
         if (
             self.resp != head[1]
             or not is_named(self.store, head + 3, head[0])
-            or not (self.engine.table.direct or self.engine.table.readable)
+            or not (self.engine.table.direct or self.engine.table.readable or self.engine.table.guarded)
         ):
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
@@ -451,14 +456,15 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             else:
                 conn.executor = executor
             conn.note_change(engine.table)
+        elif channels.sent_count == sent_count and defer_response(conn, executor, frame.exchange, &out):
+            if engine.table.direct:
+                conn.note_change(engine.table)
+            else:
+                # The barrier has taken the changes from the journal, but the other sinks may not have ended the iteration.
+                executor.runner.handler.changed()
         else:
-            # The response may be ready at once and must follow the earlier ones.
             conn.fast_path_only = False
-            conn.send(False)
-            chunks = (
-                engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-            )
-            conn.link.answer(executor.runner.answer(b"".join(chunks), sent_count), COMMAND, frame.exchange)
+            respond_in_python(conn, executor, frame.exchange, &out, sent_count)
             executor.runner.handler.changed()
     except Exception:
         # A command's bug must not break the link: the peer gets an internal error.
@@ -468,6 +474,18 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         engine.large_strings, engine.replies_max = None, slice_size
         engine.core.release_buffer(&out)
     return True
+
+
+cdef int respond_in_python(
+    PeerConnection conn, CommandExecutor executor, uint32_t exchange, OutputBuffer* out, sent_count
+) except -1:
+    """Give the replies so far to the executor's runner, which runs the remaining commands and responds."""
+    cdef Engine engine = executor.engine
+    # The response may be ready at once and must follow the earlier ones.
+    conn.send(False)
+    chunks = engine.reply_chunks(out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
+    conn.link.answer(executor.runner.answer(b"".join(chunks), sent_count), COMMAND, exchange)
+    return 0
 
 
 cdef bint handle_command_reply(PeerConnection conn, Frame* frame) except -1:

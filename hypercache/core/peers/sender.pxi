@@ -57,6 +57,8 @@ cdef class Sender:
     # Numbers of applied requests that are not yet acked, and when the first arrived. The ack goes out with the next write.
     cdef OutputBuffer unacked
     cdef double unacked_since
+    # The position of the last unit after which acks were requested.
+    cdef uint64_t prompted_position
     # Whether Python will send the ack if nothing else is written.
     cdef public bint is_watched
 
@@ -105,6 +107,12 @@ cdef class Sender:
         self.add_acks()
         self.send(not self.outgoing.batching)
         return False
+
+    def request_acks(self, str store not None, uint64_t position):
+        """Ask the peer to acknowledge the units up to a position at once, unless it has been asked."""
+        if position != self.prompted_position:
+            add_ack_request(self, store, position)
+            self.send(True)
 
     def write_through_layers(self, list frames not None):
         """Pass frames down through the layers and write the result. `WriteQueue.write_direct` calls this."""

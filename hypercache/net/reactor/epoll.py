@@ -228,6 +228,11 @@ class EpollReactor:
         self._soon_calls.append(call)
         return call
 
+    def call_after_round(self, function: Callable[[], object]) -> None:
+        """Like a zero-delay call, but it runs when each ready socket has been read once, and the compiled loop then goes on."""
+        if self.event_loop is None or not self.event_loop.call_after_round(function):
+            self.callLater(0, function)
+
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kw: object) -> None:  # noqa: A002
         """Schedule a call from another thread."""
         if self._epoll.closed:

@@ -232,6 +232,7 @@ class QuorumStores(Sink):
             lease=self._lease_seconds,
             outbox_max=self._outbox_max,
         )
+        quorum_store.primary.released.subscribe(self.pause.drained.check_soon)
         for slot, synced_epoch in self.persistence.epochs_of(name, definition.created_index).items():
             quorum_store.synced.reach(slot, synced_epoch)
         self.persistence.keep(name, quorum_store.synced)
@@ -358,6 +359,8 @@ class QuorumStores(Sink):
         """Send this iteration's changes immediately (`Sink`)."""
         if self._send_scheduled:
             self._send()
+        # A script may have ended, or a tick may have found that a majority is unreachable.
+        self.pause.drained.check_soon()
 
     # Peer requests
 

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from hypercache.limits import QUORUM_DRAIN_POLL_SECONDS, QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS
+from hypercache.limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS
+from hypercache.waiters import Waiters
 from hypercache.wire import Capability
 from hypercache.wire.messages import QuorumPause, QuorumPaused, QuorumResume
 
@@ -32,6 +33,7 @@ class HandoverPause:
 
     Attributes:
         requests: by requesting node, the timer that ends its pause. No command may start while there is one.
+        drained: the pauses that wait for ``is_drained``. The owner reports each event that may change its result.
     """
 
     def __init__(
@@ -44,6 +46,7 @@ class HandoverPause:
         clock: IReactorTime,
     ) -> None:
         self.requests: dict[int, Any] = {}
+        self.drained = Waiters(clock)
         self._own_id = own_id
         self._version = version
         self._is_drained = is_drained
@@ -77,7 +80,9 @@ class HandoverPause:
         self.requests[node_id] = self._clock.callLater(QUORUM_PAUSE_SECONDS, self._end, node_id)
         response: Deferred[QuorumPaused] = Deferred()
         # Not at once: commands that ran earlier in this iteration of the event loop are not counted yet.
-        self._clock.callLater(0, self._poll, response, self._clock.seconds() + QUORUM_DRAIN_SECONDS)
+        self._clock.callLater(
+            0, self.drained.wait, self._is_drained, lambda: response.callback(QuorumPaused()), QUORUM_DRAIN_SECONDS
+        )
         return response
 
     def resume(self, node_id: int, version: int) -> None:
@@ -90,12 +95,6 @@ class HandoverPause:
         """End the pauses whose ring version has been applied."""
         for node_id in [node_id for node_id, version in self._resume_at.items() if version <= self._version()]:
             self._end(node_id)
-
-    def _poll(self, response: Deferred[QuorumPaused], deadline: float) -> None:
-        if self._is_drained() or self._clock.seconds() >= deadline:
-            response.callback(QuorumPaused())
-        else:
-            self._clock.callLater(QUORUM_DRAIN_POLL_SECONDS, self._poll, response, deadline)
 
     def _end(self, node_id: int) -> None:
         self._resume_at.pop(node_id, None)

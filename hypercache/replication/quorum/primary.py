@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import stamp_in
 from hypercache.limits import QUORUM_EXPIRE_COUNT
+from hypercache.listeners import Listeners
 from hypercache.replication.quorum.digest_compare import DigestComparer
 from hypercache.replication.quorum.epochs import Epochs
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
@@ -62,6 +63,7 @@ class QuorumPrimary:
         owned: 1 for each slot whose state allows serving. Modified in place.
         unserved: 1 for each primary slot that is not being served. Modified in place.
         takeovers: number of slots taken over so far.
+        released: called after held replies have been sent or failed.
         comparer, puller, syncing: the exchanges with replicas.
     """
 
@@ -75,6 +77,7 @@ class QuorumPrimary:
         self.owned = bytearray(SLOTS)
         self.unserved = bytearray(SLOTS)
         self.takeovers = 0
+        self.released: Listeners[[]] = Listeners()
         self.comparer = DigestComparer(self, synced)
         self.puller = TakeoverPuller(self)
         self.syncing = ReplicaSyncer(self)
@@ -404,7 +407,9 @@ class QuorumPrimary:
         """Send held replies."""
         for token in tokens:
             token(None)  # type: ignore[operator]
+        self.released()
 
     def _fail(self, overdue: Iterable[Overdue]) -> None:
         for each in overdue:
             each.token(UNKNOWN if each.wrote else TRYAGAIN)  # type: ignore[operator]
+        self.released()

@@ -45,6 +45,10 @@ class BatchedAcks:
             # The ack goes out together with the other output of this read.
             self.end(link)
 
+    def is_open(self, link: PeerLink) -> bool:
+        """Return whether a link has a pending ack, apart from those that the compiled core collects."""
+        return link in self._open
+
     def watch(self, conn: Any) -> None:
         """Make a connection send its ack soon, unless outgoing traffic carries it first."""
         if not self._watched:

@@ -97,6 +97,10 @@ class ReplicateHandler(ReplicationFastPath):
         assert self._acks is not None
         self._acks.watch(conn)
 
+    def owes_acks(self, link: PeerLink) -> bool:
+        """Return whether messages that `handle` has applied are not acknowledged yet."""
+        return self._acks is not None and self._acks.is_open(link)
+
     def stream_of(self, link: PeerLink) -> InboundStream | None:
         """Return the state of a member's units, or None if it sends none."""
         return None if self._inbound is None else self._inbound.of(link)

@@ -80,6 +80,17 @@ class PeerFeed:
         if self.link is not None and isinstance(self.feed, UnitFeed):
             self.feed.want_unit()
 
+    def request_acks(self) -> None:
+        """Ask the member to acknowledge at once what is in flight or queued. It would otherwise batch its acks."""
+        window = self.feed.window
+        if self.is_steady:
+            if window.requests:
+                assert self.link is not None
+                self.link.conn.request_acks(next(iter(window.requests.values())).store, window.last_sent)
+        elif not self.feed.is_in_sync:
+            self.feed.prompt()
+            self._schedule_flush()
+
     def leave(self) -> None:
         """Stop sending over the current link."""
         link, self.link = self.link, None

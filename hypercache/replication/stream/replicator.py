@@ -25,6 +25,7 @@ from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
+from hypercache.waiters import Waiters
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.messages import ReplicateData
@@ -102,6 +103,7 @@ class RingReplicator(Sink):
         unlinked: further such callbacks.
         resyncs: by member, the running jobs that the subscriber of `on_sync_needed` has started.
         remote_eviction: evicts on behalf of members that are out of memory.
+        progress: waits for conditions on the feeds, and for the end of a suspended script.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
     """
 
@@ -134,7 +136,7 @@ class RingReplicator(Sink):
         self._skew_max_ms = skew_max_ms
         self._peers: dict[int, PeerFeed] = {}
         self._retry: Any = None
-        self._waiting: list[Deferred[None]] = []
+        self.progress = Waiters(clock)
         self._active = False
         self._is_in_sync = False  # as of the last ring change
         self.lost_ms = 0
@@ -239,7 +241,7 @@ class RingReplicator(Sink):
             del self._peers[peer.node_id]
         self.on_link_lost(peer.node_id)
         self.unlinked(peer.node_id)
-        self._check_in_sync()
+        self.progress.check_soon()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Continue on a new link to the same member. Nothing was missed, and requests in flight complete on the old link."""
@@ -310,12 +312,24 @@ class RingReplicator(Sink):
     def flush(self) -> Deferred[None]:
         """Return a Deferred that fires when every connected member has acknowledged all changes."""
         in_sync: Deferred[None] = Deferred()
-        self._waiting.append(in_sync)
-        self.queue_changes()
-        for peer in self._peers.values():
-            peer.feed.prompt()
-        self._check_in_sync()
+        self.request_acks()
+        peers = self._peers.values()
+        self.progress.wait(lambda: all(peer.link is None or peer.feed.is_in_sync for peer in peers), lambda: in_sync.callback(None))
         return in_sync
+
+    def request_acks(self) -> None:
+        """Send or queue all changes so far, and ask the members to acknowledge them at once. No command may be in progress."""
+        for store in self._keyspace.stores.values() if self._sender is not None else ():
+            table: Any = store.table
+            if store.dirty and type(table) is _compiled.Table:
+                self._sender.send_journal(table, True)
+        if self._collected or self.changes.has_changed():
+            self.changes.drain()
+            self.changes.schedule_dispatch()
+            if self._collected:
+                self._send_collected(requests_acks=True)
+        for peer in self._peers.values():
+            peer.request_acks()
 
     # Anti-entropy
 
@@ -410,7 +424,7 @@ class RingReplicator(Sink):
         drained.
         """
         store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
-        if store is None or store.level == QUORUM or self._waiting or not self.changes.is_sole_reader(self, store):
+        if store is None or store.level == QUORUM or not self.changes.is_sole_reader(self, store):
             return None
         plan, is_complete = self._plan_of(store)
         return plan if is_complete else None
@@ -425,7 +439,7 @@ class RingReplicator(Sink):
         common = view.common_targets(count)
         members = view.other_nodes() if common is None else common
         senders = {
-            node_id: _compiled.ReplicaSender(peers[node_id], self._plans)
+            node_id: _compiled.ReplicaSender(peers[node_id], self._plans, self.progress)
             for node_id in members
             if node_id in peers and peers[node_id].is_steady
         }
@@ -433,8 +447,7 @@ class RingReplicator(Sink):
             return None, False
         plan = _compiled.ReplicationPlan(store, senders, view.targets_by(count) if common is None else None)
         is_complete = len(senders) == len(members) and all(peer.feed.extended for peer in peers.values())
-        # While a plan is cached, the core handles acks without telling the callers of `flush`.
-        if is_complete and not self._waiting:
+        if is_complete:
             self._plans[store] = plan
         return plan, is_complete
 
@@ -445,7 +458,7 @@ class RingReplicator(Sink):
             self._plans.clear()
             self._plans = {}
 
-    def _send_collected(self) -> None:
+    def _send_collected(self, *, requests_acks: bool = False) -> None:
         """Send the collected keys through the compiled core if they are all of one store, or else queue them."""
         store = self._collected[0][0]
         table: Any = store.table
@@ -454,7 +467,7 @@ class RingReplicator(Sink):
             table.change_sender = self._sender
             if not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
                 plan, is_complete = self._plan_of(store)
-        if plan is None or not self._sender.send(plan, *_joined(self._collected)):
+        if plan is None or not self._sender.send(plan, *_joined(self._collected), requests_acks):
             self._queue_collected()
         elif is_complete:
             self._collected = []
@@ -547,7 +560,7 @@ class RingReplicator(Sink):
             self.poke()
         if retry_at_ms and (self._retry is None or not self._retry.active()):
             self._retry = self._clock.callLater(max(0.001, (retry_at_ms - now_ms) / 1000), self.poke)
-        self._check_in_sync()
+        self.progress.check_soon()
 
     # Internals
 
@@ -560,8 +573,9 @@ class RingReplicator(Sink):
 
     def _settled(self, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
-        if self._waiting or feed.checks_keys or feed.overflowed or not feed.is_idle:
+        if feed.checks_keys or feed.overflowed or not feed.is_idle:
             self.poke()
+        self.progress.check_soon()
 
     def _peer_of(self, node_id: int) -> PeerFeed:
         """Return a member's `PeerFeed`, creating it if necessary, even if the member is offline."""
@@ -614,12 +628,6 @@ class RingReplicator(Sink):
             return
         for store in self._keyspace.kept():
             store.observe(stamp)
-
-    def _check_in_sync(self) -> None:
-        if self._waiting and all(peer.link is None or peer.feed.is_in_sync for peer in self._peers.values()):
-            waiting, self._waiting = self._waiting, []
-            for each in waiting:
-                each.callback(None)
 
 
 def _joined(collected: Sequence[_Collected]) -> tuple[list[bytes], list[bytes]]:

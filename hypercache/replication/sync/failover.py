@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
-_POLL_SECONDS: Final = 0.001
 
 
 class Outcome(Enum):
@@ -250,7 +249,14 @@ class Failover:
             return self._response(failed, peer, supplied=False)
         result: Deferred[Message] = Deferred()
         watch = AckWatch(self._replicator.peers[peer])
-        self._poll(failed, watch, watch.peer.feed.failures, self._clock.seconds() + FAILOVER_SUPPLY_SECONDS, result)
+        feed = watch.peer.feed
+        # One refusal is normal, if the replica lacks the base of a delta.
+        failures_max = feed.failures + 1
+        self._replicator.progress.wait(
+            lambda: watch.is_in_sync() or feed.failures > failures_max,
+            lambda: result.callback(self._response(failed, peer, supplied=watch.is_in_sync())),
+            FAILOVER_SUPPLY_SECONDS,
+        )
         return result
 
     def _response(self, failed: FailedNode, peer: int, *, supplied: bool) -> FailoverResponse:
@@ -277,14 +283,6 @@ class Failover:
         feed.prompt()
         replicator.poke()
         return True
-
-    def _poll(self, failed: FailedNode, watch: AckWatch, failures: int, until: float, result: Deferred[Message]) -> None:
-        """Respond once the replica has the keys. One refusal is normal, if it lacks the base of a delta."""
-        is_supplied = watch.is_in_sync()
-        if is_supplied or watch.peer.feed.failures > failures + 1 or self._clock.seconds() >= until:
-            result.callback(self._response(failed, watch.peer.node_id, supplied=is_supplied))
-        else:
-            self._clock.callLater(_POLL_SECONDS, self._poll, failed, watch, failures, until, result)
 
 
 def _share_slots(view: View, one: int, other: int) -> bool:

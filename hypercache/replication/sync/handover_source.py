@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
@@ -22,8 +23,6 @@ if TYPE_CHECKING:
 
 _DRAIN_SECONDS: Final = 0.25
 """If the feed has not drained after this time, the member compares the slots instead."""
-
-_POLL_SECONDS: Final = 0.001
 
 STILL_SENDING: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "large changes are still in transit")
 """The new primary must ask again, and must not serve the slots meanwhile. A comparison would only send the changes twice."""
@@ -75,30 +74,31 @@ class HandoverSource:
                 self._clock.callLater(0, self._begin, node_id, response)
 
     def _begin(self, node_id: int, response: Deferred[Message]) -> None:
+        replicator = self._anti_entropy.replicator
         if self._changes.script_suspended():
-            self._clock.callLater(_POLL_SECONDS, self._begin, node_id, response)
+            replicator.progress.wait(lambda: not self._changes.script_suspended(), partial(self._begin, node_id, response))
             return
         # Move the writes accepted so far into the feed.
-        positions = self._anti_entropy.replicator.queued_positions()
+        positions = replicator.queued_positions()
         if self._positions is None:
             self._positions = positions
-        peer = self._anti_entropy.replicator.peers.get(node_id)
+        peer = replicator.peers.get(node_id)
         # The new primary of an unsharded store compares nothing, so it must have applied the changes, not just been sent them.
         acks = AckWatch(peer) if peer is not None and self._ring.view.stores else None
         if acks is not None:
-            acks.peer.feed.prompt()
-        self._poll(node_id, response, self._clock.seconds() + _DRAIN_SECONDS, acks)
+            acks.peer.request_acks()
+        outcome = partial(self._outcome, node_id, acks)
+        replicator.progress.wait(outcome, lambda: response.callback(outcome() or self._overdue(node_id)), _DRAIN_SECONDS)
 
-    def _poll(self, node_id: int, response: Deferred[Message], until: float, acks: AckWatch | None) -> None:
-        """Respond once the feed has sent everything."""
+    def _outcome(self, node_id: int, acks: AckWatch | None) -> HandoverResponse | None:
+        """Return the response, or None while the feed is still sending."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
-            response.callback(HandoverResponse(False))
-        elif not peer.feed.has_unsent if acks is None else acks.is_in_sync():
-            response.callback(HandoverResponse(True))
-        elif self._clock.seconds() >= until:
-            replicator = self._anti_entropy.replicator
-            is_sending = replicator.has_bulk() and (self._positions is None or node_id in replicator.delivering_to(self._positions))
-            response.callback(STILL_SENDING if is_sending else HandoverResponse(False))
-        else:
-            self._clock.callLater(_POLL_SECONDS, self._poll, node_id, response, until, acks)
+            return HandoverResponse(False)
+        is_sent = not peer.feed.has_unsent if acks is None else acks.is_in_sync()
+        return HandoverResponse(True) if is_sent else None
+
+    def _overdue(self, node_id: int) -> Message:
+        replicator = self._anti_entropy.replicator
+        is_sending = replicator.has_bulk() and (self._positions is None or node_id in replicator.delivering_to(self._positions))
+        return STILL_SENDING if is_sending else HandoverResponse(False)

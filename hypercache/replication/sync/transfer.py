@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT, BULK_POLL_SECONDS
+from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync.record_packer import pack
@@ -38,14 +38,11 @@ def send_in_unit(
     anti_entropy.pace.spend(sum(map(store.table.size_of, keys)))
     position = replicator.queued_positions()[node_id]
 
-    def poll() -> None:
-        if replicator.unit_feed(node_id) is feed and feed.is_delivering(position):
-            anti_entropy.clock.callLater(BULK_POLL_SECONDS, poll)
-        else:
-            is_complete = feed.window.last_confirmed >= position
-            done(len(keys) if is_complete else 0, is_complete)
+    def on_end() -> None:
+        is_complete = feed.window.last_confirmed >= position
+        done(len(keys) if is_complete else 0, is_complete)
 
-    poll()
+    replicator.progress.wait(lambda: not (replicator.unit_feed(node_id) is feed and feed.is_delivering(position)), on_end)
     return True
 
 

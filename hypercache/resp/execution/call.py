@@ -94,7 +94,10 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
     """Run a command and update its statistics."""
     session.last_command = entry.name
     entry.calls += 1
-    is_refused = "write" in entry.flags and session.server.admission.refuses_writes
+    is_refused = False
+    if "write" in entry.flags:
+        session.writes.wrote()
+        is_refused = session.server.admission.refuses_writes
     reply = error(session.server.admission.write_refusal) if is_refused else call(session, entry, request)
     if not entry.calls:
         # The command was CONFIG RESETSTAT.

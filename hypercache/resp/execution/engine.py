@@ -7,6 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, REPLIES_PER_READ_MAX_BYTES
+from hypercache.resp.client_writes import OTHERS
 from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
@@ -219,6 +220,12 @@ class Engine(Executor):
             self._settle(replies)
         return self._joined(replies)
 
+    def start_deferred(self, done: Callable[[bytes], None]) -> None:
+        """Start the work of a command that has deferred its reply, while the compiled engine keeps the connection."""
+        start, self._session.later = self._session.later, None
+        assert start is not None
+        start(done)
+
     def read_refusal(self, entry: Command, size: int) -> bytes | None:
         """Apply the output limit to a transaction that the compiled engine runs (`hypercache.resp.reply_limit.read_refusal`)."""
         return read_refusal(self._session, entry, size)
@@ -254,6 +261,7 @@ class Engine(Executor):
     def _run_some(self, requests: list[list[bytes]], replies: list[bytes]) -> list[list[bytes]]:
         """Run requests. If a deferred reply arrives synchronously, return the remaining requests."""
         session = self._session
+        session.writes.may_have_written()
         self._rebind = True
         count = large = 0
         remaining: list[list[bytes]] = []
@@ -312,6 +320,9 @@ class Engine(Executor):
             start, session.later = session.later, None
             entry = self._table.resolve(self.stalled_requests[0])
             assert entry is not None
+            if WAITS not in entry.traits:
+                # It may write through a session of its own.
+                session.writes.may_have_written(OTHERS)
             run = self._new_batch([entry], None, writes=True)
             run.since_ns -= ran_ns
             session.trace = None

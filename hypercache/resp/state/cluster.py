@@ -21,10 +21,10 @@ class ClusterServices(msgspec.Struct, kw_only=True):
     barrier: Barrier | None = None
     overrides: Overrides | None = None  # if None, all parameters are local
     reports: ClusterReports | None = None
+    copies: WaitService | None = None  # serves WAIT
 
     # A proxy has no keys and represents the whole cluster, so it lacks these.
     topology: Topology | None = None  # slot ownership
     libraries: Libraries | None = None
     reply_fence: ReplyFence | None = None
-    copies: WaitService | None = None  # serves WAIT
     near: NearReads | None = None  # sends invalidations to near caches

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,9 @@ from hypercache.proxy.replica_choice import HedgeBudget, LatencyTracker, ReadPol
 from hypercache.proxy.router import ProxyRouter
 from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
+from hypercache.proxy.write_history import ProxyWriteHistory
 from hypercache.replication.ring_view import RingView
+from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.resp.context import Services
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.roles.wiring.sharding import NO_MAJORITY
@@ -88,6 +91,7 @@ class ProxyWiring:
             tracer=tracer,
             grace_period=cluster_port.busy.grace_period,
         )
+        self._writes = ProxyWriteHistory(self.ring, self.router.count_of, lambda: observer.state.voters, time.time)
         self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
         self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)
         self._stores = ProxyStores(client, keyspace, self._barrier)
@@ -124,6 +128,7 @@ class ProxyWiring:
         """Add the components that need the server context, which was constructed with `services`."""
         self._server = server
         self._users = ProxyUsers(self._client, server.users)
+        server.cluster.copies = WaitService(server, self._writes, self._reactor)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
         self.ring.changed.subscribe(tracking.ring_changed, self._ring_changed)
@@ -217,6 +222,7 @@ class ProxyWiring:
         """Reset the state for a newly connected node."""
         self.breakers.succeeded(link.node_id)
         self._latencies.forget(link.node_id)
+        self._writes.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
         """Do nothing: the breaker opens when requests fail."""

@@ -43,9 +43,13 @@ class Connection:
 
     def ask(self, *command: bytes) -> None:
         """Send a command."""
-        self._unanswered += 1
+        self.ask_all([list(command)])
+
+    def ask_all(self, commands: list[list[bytes]]) -> None:
+        """Send commands in one write."""
+        self._unanswered += len(commands)
         self._is_asking = True
-        self._protocol.dataReceived(bulks(list(command)))
+        self._protocol.dataReceived(b"".join(map(bulks, commands)))
         self._is_asking = False
         self._poll()
 

@@ -208,3 +208,24 @@ def test_changes_shorten_the_iteration_and_are_reported_once_at_its_end(served: 
     for turns in (1, 2):
         served.event_loop.serve(60)
         assert (counted(client), served.tellings) == (1, turns)
+
+
+def test_a_call_after_the_round_sees_all_its_requests_and_precedes_its_replies(served: Served) -> None:
+    first, second = served.connect(), served.connect()
+    seen = []
+
+    def after_round() -> None:
+        seen.append((served.node.session.store.peek(b"n"), select.select([first, second], [], [], 0)[0]))
+
+    served.when_published(lambda: seen.append(served.event_loop.call_after_round(after_round)))
+    first.sendall(ACT)
+    second.sendall(request("incr", "n"))
+    served.event_loop.serve()
+    assert seen == [True, (b"1", [])]
+    assert (counted(first), counted(second)) == (1, 1)
+
+
+def test_a_call_after_the_round_is_refused_between_rounds(served: Served) -> None:
+    served.connect().sendall(request("incr", "n"))
+    served.event_loop.serve()
+    assert not served.event_loop.call_after_round(pytest.fail)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache.core import COMPILED
 from hypercache.limits import JOINT_ANSWERS_COUNT
 from hypercache.replication.stream.batched_acks import handle_batched_acks
 from hypercache.wire import Capability
@@ -65,8 +66,8 @@ def test_flush_gets_its_acks_immediately(pair: ReplicaRing, monkeypatch: pytest.
     done: list[Any] = []
     writer.replicator.flush().addCallback(done.append)
     pair.net.until(lambda: done, 1.0)
-    # The batched ack, plus the response to the prompt.
-    assert answers(reader) - before == 2
+    # The compiled core acknowledges the request for acks in the same message. Python responds to it separately.
+    assert answers(reader) - before == (1 if COMPILED else 2)
 
 
 def test_ack_batch_size_is_limited(pair: ReplicaRing) -> None:

@@ -154,7 +154,8 @@ def test_flush_completes_on_the_last_ack(net: Network) -> None:
     assert cluster.send()
     done: list[Any] = []
     cluster.writer.replicator.flush().addCallback(done.append)
-    assert not cluster.send(b"behind")
+    assert cluster.send(b"behind")
+    assert not done
     net.until(lambda: done, 1.0)
 
 

@@ -84,6 +84,8 @@ def test_handover_waits_for_a_script_running_on_the_old_primary(pair: Pair) -> N
     assert pair.new.store().get(b"k") is None
     pair.write_unsent(b"k", b"whole")
     runs = False
+    # As the scheduler does when a script has ended.
+    pair.old.replication.changes.schedule_dispatch()
     pair.net.until(lambda: pair.handover.waiting is None, 0.1)
     assert pair.new.store().get(b"k") == b"whole"
     assert (pair.handover.taken, pair.handover.compared) == (SLOTS, 0)

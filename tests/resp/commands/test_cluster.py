@@ -243,7 +243,7 @@ class Waiting:
     def __init__(self) -> None:
         self.asked: list[tuple[object, Copies, int, Callable[[Copies], None]]] = []
 
-    def known(self, session: object) -> None:
+    def known(self, session: object, wanted: int) -> None:
         """Return None, so that the replicas must be queried."""
 
     def wait(self, session: object, count: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:

@@ -1,26 +1,31 @@
-"""WAIT and WAITAOF: count the copies of a client's writes, by querying every node that accepts writes.
+"""WAIT and WAITAOF: count the copies of a client's writes, by querying the nodes that have run them.
 
-For WAITAOF, each of these nodes syncs its own log, and then asks the replicas that have acknowledged its writes to sync theirs.
+For WAITAOF, every node that accepts writes syncs its own log, and then asks the replicas that have acknowledged its writes to sync
+theirs. The compiled core has usually made the first query for WAIT before the command runs (`hypercache/core/engine/wait.pxi`).
 """
 
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT
+from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.client_writes import HERE, OTHERS
 from hypercache.resp.metadata.traits import ALLOW_SCRIPT, WAITS
-from hypercache.resp.replies import ONE, ZERO, array, integer
+from hypercache.resp.replies import ONE, ZERO, array, error, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import Session, internal_session
 from hypercache.resp.table import Command, command
+from hypercache.waiters import round_end_scheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from twisted.internet.interfaces import IReactorTime
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
@@ -32,18 +37,27 @@ _DURABLE: Final = "hypercache.durable"
 _FSYNC: Final = "hypercache.fsync"
 _ALL: Final = 1 << 30
 
-_RESPONSE_SECONDS: Final = 0.25
-"""A queried node responds after this time, even if it still waits for acks."""
+_REQUIRE_LOG: Final = b"REQUIRE-LOG"
+_NO_LOG_ERROR: Final = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 
 _RETRY_SECONDS: Final = 0.05
+"""The pause before a query is repeated. It has ended without enough copies, so a replica is down or lags."""
 
 
 class ReplicationProgress(Protocol):
     """Replication progress of a node's own writes (`hypercache.replication.wait`)."""
 
+    own_id: int
+
     @property
     def lost_ms(self) -> int:
         """When a member last failed or restarted, in Unix milliseconds; 0 for never."""
+
+    def has_changed(self, since_ms: int) -> bool:
+        """Return whether the ring has changed or a member has restarted since a time, in Unix milliseconds."""
+
+    def is_fenced(self, store: Any) -> bool:
+        """Return whether this node may have missed a failover of a store."""
 
     def may_have_lost(self, store: Any, since_ms: int) -> bool:
         """Return whether a node and its unreplicated writes to a store were lost after a time, in Unix milliseconds."""
@@ -73,28 +87,31 @@ class Copies(NamedTuple):
 
 
 _NOWHERE: Final = Copies(0, 0)
+_NO_LOG: Final = Copies(-1, 0)
+"""A node's response if it has no log, and was asked for one. It is less than any other result."""
 
 
 class _Query(NamedTuple):
     """The parameters of a query. Waiters with equal parameters share one."""
 
     store: StoreLike
+    wanted: Copies
     durable: bool
-    writer: int  # the node to query; 0 for all
+    nodes: tuple[int, ...]  # the nodes to ask, as in `ClientWrites.copies`
 
 
 class _Waiter:
     """A client blocked in WAIT or WAITAOF."""
 
-    __slots__ = ("done", "reached", "session", "since_ms", "timer", "wanted")
+    __slots__ = ("deadline", "done", "reached", "session", "since_ms", "timer")
 
-    def __init__(self, session: Session, wanted: Copies, since_ms: int, done: Callable[[Copies], None]) -> None:
+    def __init__(self, session: Session, since_ms: int, deadline: float, done: Callable[[Copies], None]) -> None:
         self.session = session
-        self.wanted = wanted
         self.since_ms = since_ms  # time of the client's previous such command, or of its connect; Unix milliseconds
+        self.deadline = deadline  # in reactor time
         self.reached = _NOWHERE  # the result of the last query
         self.done: Callable[[Copies], None] | None = done  # None once called
-        self.timer: Any = None  # the timeout call; None to wait forever
+        self.timer: IDelayedCall | None = None  # set only if the first query has not ended the wait
 
     def end(self) -> None:
         done, self.done = self.done, None
@@ -105,39 +122,60 @@ class _Waiter:
 
 
 class WaitService:
-    """Serves WAIT and WAITAOF. One query covers all clients that arrived since the previous query.
+    """Serves WAIT and WAITAOF. The clients that arrive in one round of the event loop share their queries.
 
-    A query goes to all nodes, or only to the primary of an unsharded store, so that a failed replica does not delay it.
+    WAIT asks the nodes that have run the client's writes (`hypercache.resp.client_writes`), and only those that have not confirmed
+    enough copies yet. It asks all nodes that accept writes if the client has not written since its last WAIT, or if slots may have
+    moved since. Of an unsharded store that is only the primary, so that a failed replica does not delay the reply.
     """
 
     def __init__(self, server: ServerContext, written: ReplicationProgress, clock: IReactorTime) -> None:
         self.written = written
         self._server = server
         self._clock = clock
+        self._after_round = round_end_scheduler(clock)
+        # The waiters of this round, and those that wait for a retry.
         self._waiting: dict[_Query, list[_Waiter]] = {}
-        self._querying: set[_Query] = set()
+        self._retries: list[tuple[_Query, _Waiter]] = []
 
-    def known(self, session: Session) -> int | None:
-        """Return the replica count for a client's writes if it is known without a query, otherwise None."""
-        store, written = session.store, self.written
+    def known(self, session: Session, wanted: int = _ALL) -> int | None:
+        """Return the replica count for a client's writes if it needs no query, otherwise None. Call it once per WAIT."""
+        store, written, writes, since_ms = session.store, self.written, session.writes, session.copied_ms
         guaranteed = written.always(store)
+        if guaranteed is not None:
+            return guaranteed
+        has_new, writes.has_new = writes.has_new, False
+        most, has_changed = written.most(store), written.has_changed(since_ms)
+        if writes.store != store.name:
+            writes.count_for(store.name)
         # It is unknown whether a lost node replicated the writes that it accepted.
-        if guaranteed is None and (not written.most(store) or written.may_have_lost(store, session.copied_ms)):
-            session.copied_ms = store.now_ms
-            return 0
-        return guaranteed
+        if not most or (has_changed and written.may_have_lost(store, since_ms)):
+            writes.cover((HERE, OTHERS))
+            count = 0
+        else:
+            needed = max(1, min(wanted, most))
+            if has_changed or not has_new or writes.copies.get(OTHERS, needed) < needed or written.is_fenced(store):
+                writes.cover(self._writers(store, since_ms))
+            count = min(writes.copies.values())
+            if count < needed:
+                return None
+        session.copied_ms, writes.asked_ms = store.now_ms, 0
+        return count
 
     def wait(self, session: Session, wanted: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
-        """Wait until a client's writes have the ``wanted`` copies (timeout 0: forever). Call ``done`` once with the result."""
-        store = session.store
-        if durable:
-            since_ms, session.synced_ms = session.synced_ms, store.now_ms
-        else:
-            since_ms, session.copied_ms = session.copied_ms, store.now_ms
-        waiter = _Waiter(session, Copies(wanted.local, min(wanted.replicas, self.written.most(store))), since_ms, done)
-        if timeout_ms:
-            waiter.timer = self._clock.callLater(timeout_ms / 1000, waiter.end)
-        self._enqueue(store, durable, [waiter])
+        """Wait until a client's writes have the ``wanted`` copies (timeout 0: forever). Call ``done`` later with the result."""
+        store, writes, asked_ms = session.store, session.writes, 0
+        since_ms = session.synced_ms if durable else session.copied_ms
+        _set_since(session, store.now_ms, durable=durable)
+        if not durable:
+            asked_ms, writes.asked_ms = writes.asked_ms, 0
+        waiter = _Waiter(session, since_ms, self._clock.seconds() + timeout_ms / 1000 if timeout_ms else inf, done)
+        if asked_ms:
+            waiter.deadline -= max(0, store.now_ms - asked_ms) / 1000
+            waiter.reached = Copies(0, min(writes.copies.values()))
+        if not self._waiting:
+            self._after_round(self._start_all)
+        self._enqueue(store, wanted, durable, waiter)
 
     def count_durable(self, store: StoreLike, wanted: int, done: Callable[[Copies], None]) -> None:
         """Make this node's writes durable, here and on the replicas that have them. Call ``done`` once with the result."""
@@ -160,9 +198,13 @@ class WaitService:
         def on_synced(is_synced: bool) -> None:
             # Any of the replicas may lack a log, so all of them are needed.
             needed = self.written.most(store) if wanted else 0
-            self.written.count(store, needed, _RESPONSE_SECONDS, lambda count: done(Copies(int(is_synced), count)), confirm)
+            self.written.count(store, needed, WAIT_RESPONSE_SECONDS, lambda count: done(Copies(int(is_synced), count)), confirm)
 
-        _sync_log(self._server, on_synced)
+        router = self._server.router
+        if router is not None and router.relays:
+            done(Copies(1, self.written.most(store)))
+        else:
+            _sync_log(self._server, on_synced)
 
     def _send(self, store: StoreLike, entry: Command, request: list[bytes], done: Callable[[list[bytes]], None], node: int) -> None:
         server = self._server
@@ -170,48 +212,110 @@ class WaitService:
         internal = internal_session(server, store, store.now_ms)
         server.router.run_on_others(internal, entry, request, done, node)
 
-    def _enqueue(self, store: StoreLike, durable: bool, waiters: list[_Waiter]) -> None:
-        queries = [_Query(store, durable, self.written.sole_writer(store, waiter.since_ms)) for waiter in waiters]
-        for waiter, query in zip(waiters, queries, strict=True):
-            self._waiting.setdefault(query, []).append(waiter)
-        for query in set(queries):
-            self._start(query)
+    def _writers(self, store: StoreLike, since_ms: int) -> tuple[int, ...]:
+        """Return the nodes that may have run any client's writes to a store since a time."""
+        writer = self.written.sole_writer(store, since_ms)
+        return (HERE,) if writer == self.written.own_id else (HERE, writer or OTHERS)
 
-    def _start(self, query: _Query) -> None:
-        """Start a query for all its waiters, unless one is in flight."""
-        if query in self._querying:
-            return
-        waiters = [waiter for waiter in self._waiting.pop(query, ()) if waiter.done is not None]
-        if not waiters:
-            return
-        self._querying.add(query)
-        store, wanted = query.store, max(waiter.wanted.replicas for waiter in waiters)
-        results: list[Copies] = []
-
-        def on_result(result: Copies) -> None:
-            results.append(result)
-            if len(results) == 2:
-                self._finish(query, waiters, _least(results))
-
-        if query.durable:
-            self.count_durable(store, wanted, on_result)
+    def _enqueue(self, store: StoreLike, wanted: Copies, durable: bool, waiter: _Waiter) -> None:
+        if durable:
+            nodes = self._writers(store, waiter.since_ms)
         else:
-            self.written.count(store, wanted, _RESPONSE_SECONDS, lambda count: on_result(Copies(0, count)))
-        entry = durable_copies if query.durable else copied
-        request = [entry.name.encode(), b"%d" % wanted]
-        self._send(store, entry, request, lambda replies: on_result(_least(list(map(_decode, replies)))), query.writer)
+            needed = wanted.replicas if wanted.replicas > 0 else 1
+            nodes = tuple([node for node, count in waiter.session.writes.copies.items() if count < needed])
+        self._waiting.setdefault(_Query(store, wanted, durable, nodes), []).append(waiter)
 
-    def _finish(self, query: _Query, waiters: list[_Waiter], reached: Copies) -> None:
+    def _start_all(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        for query, waiters in waiting.items():
+            self._start(query, waiters)
+
+    def _start(self, query: _Query, waiters: list[_Waiter]) -> None:
+        wanted = min(query.wanted.replicas, self.written.most(query.store))
+        results: dict[int, Copies] = {}
+        timer: IDelayedCall | None = None
+
+        def on_result(node: int, result: Copies) -> None:
+            results[node] = result
+            if len(results) == len(query.nodes):
+                if timer is not None and timer.active():
+                    timer.cancel()
+                self._finish(query, waiters, wanted, results)
+
+        for node in query.nodes:
+            self._ask(query, wanted, node, partial(on_result, node))
+        # One timer for all: most waits end with their first query.
+        deadline = min([waiter.deadline for waiter in waiters])
+        if deadline < inf and len(results) < len(query.nodes):
+            timer = self._clock.callLater(max(0.0, deadline - self._clock.seconds()), self._set_timers, waiters)
+
+    def _ask(self, query: _Query, wanted: int, node: int, done: Callable[[Copies], None]) -> None:
+        """Have one of a query's nodes count its replicas."""
+        store = query.store
+        if node != HERE:
+            entry = durable_copies if query.durable else copied
+            request = [entry.name.encode(), b"%d" % wanted]
+            if query.wanted.local and not _has_log(self._server):
+                # A proxy cannot tell whether the nodes have logs.
+                request.append(_REQUIRE_LOG)
+            self._send(store, entry, request, lambda replies: done(_least(list(map(_decode, replies)))), node)
+        elif query.durable:
+            self.count_durable(store, wanted, done)
+        else:
+            self.written.count(store, wanted, WAIT_RESPONSE_SECONDS, lambda count: done(Copies(0, count)))
+
+    def _finish(self, query: _Query, waiters: list[_Waiter], wanted: int, results: dict[int, Copies]) -> None:
+        store, written = query.store, self.written
+        if written.is_fenced(store):
+            results = dict.fromkeys(results, _NOWHERE)
+        counts = {node: each.replicas for node, each in results.items()}
+        reached = _least(list(results.values()))
+        may_have_lost = written.has_changed(min([waiter.since_ms for waiter in waiters]))
+        remaining = []
         for waiter in waiters:
-            lost = self.written.may_have_lost(query.store, waiter.since_ms)
-            waiter.reached = _NOWHERE if lost else reached
-            is_met = reached.local >= waiter.wanted.local and reached.replicas >= waiter.wanted.replicas
-            if lost or is_met or waiter.session.closing:
+            if waiter.done is None:
+                continue
+            if not query.durable:
+                copies = waiter.session.writes.copies
+                copies.update(counts)
+                reached = Copies(0, min(copies.values()))
+            is_lost = may_have_lost and written.may_have_lost(store, waiter.since_ms)
+            waiter.reached = _NOWHERE if is_lost else reached
+            if is_lost:
+                # This reply reports the loss, so the next command covers only later writes.
+                _set_since(waiter.session, max(store.now_ms, written.lost_ms), durable=query.durable)
+            is_met = reached.local >= query.wanted.local and reached.replicas >= wanted
+            if is_lost or is_met or reached.local < 0 or waiter.session.closing:
                 waiter.end()
-        self._querying.discard(query)
-        self._start(query)
-        if remaining := [waiter for waiter in waiters if waiter.done is not None]:
-            self._clock.callLater(_RETRY_SECONDS, self._enqueue, query.store, query.durable, remaining)
+            else:
+                remaining.append(waiter)
+        if remaining:
+            self._set_timers(remaining)
+            if not self._retries:
+                self._clock.callLater(_RETRY_SECONDS, self._retry)
+            self._retries += [(query, waiter) for waiter in remaining]
+
+    def _set_timers(self, waiters: list[_Waiter]) -> None:
+        for waiter in waiters:
+            if waiter.done is not None and waiter.timer is None and waiter.deadline < inf:
+                waiter.timer = self._clock.callLater(max(0.0, waiter.deadline - self._clock.seconds()), waiter.end)
+
+    def _retry(self) -> None:
+        retries, self._retries = self._retries, []
+        for query, waiter in retries:
+            if waiter.done is not None:
+                if not query.durable and self.written.has_changed(waiter.since_ms):
+                    waiter.session.writes.cover(self._writers(query.store, waiter.since_ms))
+                self._enqueue(query.store, query.wanted, query.durable, waiter)
+        self._start_all()
+
+
+def _set_since(session: Session, now_ms: int, *, durable: bool) -> None:
+    """Set the time after which a failure concerns a client's next WAIT, or its next WAITAOF."""
+    if durable:
+        session.synced_ms = now_ms
+    else:
+        session.copied_ms = now_ms
 
 
 def _decode(reply: bytes) -> Copies:
@@ -225,11 +329,15 @@ def _least(results: list[Copies]) -> Copies:
     return Copies(min((each.local for each in results), default=1), min((each.replicas for each in results), default=_ALL))
 
 
+def _has_log(server: ServerContext) -> bool:
+    return server.local.saving is not None and server.local.saving.mode == "log"
+
+
 def _sync_log(server: ServerContext, done: Callable[[bool], None]) -> None:
-    if server.local.saving is None or server.local.saving.mode != "log":
-        done(False)
-    else:
+    if server.local.saving is not None and _has_log(server):
         server.local.saving.sync(done)
+    else:
+        done(False)
 
 
 def _parse_timeout(argument: bytes) -> int:
@@ -257,7 +365,7 @@ _command = partial(command, group="generic")
     syntax="#numreplicas #timeout",
     tips="request_policy:all_shards response_policy:agg_min",
     direct="quiet",
-    complexity="O(N) messages for N nodes, shared by concurrent clients",
+    complexity="O(N) messages for the N nodes that ran the writes, shared by concurrent clients",
     traits={ALLOW_SCRIPT, WAITS},
 )
 def wait(session: Session, args: list[bytes]) -> bytes | None:
@@ -267,7 +375,7 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     copies = session.server.cluster.copies
     if copies is None or not _may_block(session, args):
         return ZERO
-    known = copies.known(session)
+    known = copies.known(session, count)
     if known is not None:
         return integer(known)
     session.later = lambda done: copies.wait(
@@ -302,13 +410,19 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
     if copies is not None and store.level == RAFT:
         # A majority has synced each write before its reply.
         return Copies(1, copies.written.always(store) or 0).encode()
-    if local and (server.local.saving is None or server.local.saving.mode != "log"):
-        raise CommandError("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
+    if local and not _has_log(server) and not (server.router is not None and server.router.relays):
+        raise CommandError(_NO_LOG_ERROR)
     if copies is None or not _may_block(session, args):
         return _NOWHERE.encode()
     wanted = Copies(local, replicas)
-    session.later = lambda done: copies.wait(session, wanted, timeout_ms, lambda reached: done(reached.encode()), durable=True)
+    session.later = lambda done: copies.wait(
+        session, wanted, timeout_ms, lambda reached: done(_durable_reply(reached)), durable=True
+    )
     return None
+
+
+def _durable_reply(reached: Copies) -> bytes:
+    return error(_NO_LOG_ERROR) if reached.local < 0 else reached.encode()
 
 
 @_command(
@@ -324,7 +438,7 @@ def copied(session: Session, args: list[bytes]) -> bytes | None:
     copies = session.server.cluster.copies
     if copies is None:
         return ZERO
-    count = partial(copies.written.count, session.store, parse_int(args[1]), _RESPONSE_SECONDS)
+    count = partial(copies.written.count, session.store, parse_int(args[1]), WAIT_RESPONSE_SECONDS)
     session.later = lambda done: count(lambda reached: done(integer(reached)))
     return None
 
@@ -332,12 +446,14 @@ def copied(session: Session, args: list[bytes]) -> bytes | None:
 _internal = partial(command, group="server", between_nodes=True)
 
 
-@_internal(_DURABLE, 2, "readonly stale", "Makes this node's writes durable and counts their copies, for another node.")
+@_internal(_DURABLE, -2, "readonly stale", "Makes this node's writes durable and counts their copies, for another node.")
 def durable_copies(session: Session, args: list[bytes]) -> bytes | None:
-    """Reply as WAITAOF does, for this node's writes: ``numreplicas``."""
+    """Reply as WAITAOF does, for this node's writes: ``numreplicas [REQUIRE-LOG]``."""
     copies = session.server.cluster.copies
     if copies is None:
         return _NOWHERE.encode()
+    if _REQUIRE_LOG in args[2:] and not _has_log(session.server):
+        return _NO_LOG.encode()
     count = partial(copies.count_durable, session.store, parse_int(args[1]))
     session.later = lambda done: count(lambda reached: done(reached.encode()))
     return None

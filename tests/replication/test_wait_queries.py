@@ -1,0 +1,187 @@
+"""WAIT asks only the nodes that have run a connection's writes, misses none of them, and is woken by the replicas' acks."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.core import COMPILED, REASON
+from hypercache.limits import ANSWERS_DELAY_SECONDS
+from hypercache.wire.messages import Command
+from tests.harness.simulated import SimulatedCluster
+
+needs_core = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+
+def steady_cluster():
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster.fill()
+    cluster.run(1.0)
+    return cluster
+
+
+@pytest.fixture
+def cluster():
+    return steady_cluster()
+
+
+def forwarded(cluster, number=1):
+    """Return how many Command messages a node has sent."""
+    return cluster.node(number).cluster_port.metrics.meter(Command.TYPE).sent
+
+
+def withhold_from_replicas(cluster, number):
+    """Keep a node's changes from reaching any replica. It still gets and answers the commands of the others."""
+    for peer in cluster.node(number).sharding.replication.replicator.peers.values():
+        peer.feed.window.max_count = 0
+
+
+def ask_all(cluster, client, *commands):
+    replies = client.send_all(*commands)
+    cluster.wait(lambda: len(replies) == len(commands))
+    return [replies.pop(0) for _ in commands]
+
+
+@pytest.mark.parametrize("pipelined", [False, True])
+@pytest.mark.parametrize("primary", [1, 2])
+def test_a_frozen_node_that_ran_none_of_the_writes_does_not_delay_wait(cluster, primary, pipelined):
+    client, commands = cluster.client(1), [("SET", cluster.key_of(primary), 1), ("WAIT", 1, 500)]
+    cluster.pause(3)
+    replies = ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands]
+    assert replies == [b"OK", 1]
+
+
+def test_wait_after_a_local_write_sends_no_query(cluster):
+    client, before = cluster.client(1), forwarded(cluster)
+    assert [client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
+    assert forwarded(cluster) == before
+
+
+def test_wait_does_not_ask_a_node_again_that_has_confirmed_enough_copies(cluster):
+    client = cluster.client(1)
+    assert [client.ask("SET", cluster.key_of(3), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
+    before = forwarded(cluster)
+    assert [client.ask("SET", cluster.key_of(2), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
+    assert forwarded(cluster) == before + 2
+
+
+@needs_core
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_a_pipelined_wait_travels_with_the_forwarded_write(cluster, is_transaction):
+    client, write = cluster.client(1), [("SET", cluster.key_of(2), 1)]
+    commands = [("MULTI",), *write, ("EXEC",)] if is_transaction else write
+    before = forwarded(cluster)
+    assert ask_all(cluster, client, *commands, ("WAIT", 2, 0))[-1] == 2
+    assert forwarded(cluster) == before + 1
+
+
+WRITES = {
+    "SET": lambda key: [("SET", key, 1)],
+    "MSET": lambda key: [("MSET", key, 1, b"{%b}2" % key, 1)],
+    "transaction": lambda key: [("MULTI",), ("SET", key, 1), ("EXEC",)],
+    "script": lambda key: [("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, key)],
+    "blocking pop": lambda key: [("BLPOP", b"{%b}list" % key, 1)],
+    "tag invalidation": lambda key: [("HYPERCACHE.TAG", "INVALIDATE", "tag")],
+}
+
+
+@pytest.mark.parametrize("pipelined", [False, True])
+@pytest.mark.parametrize("primary", [1, 2])
+@pytest.mark.parametrize("kind", WRITES)
+def test_wait_confirms_no_kind_of_write_that_its_node_has_not_replicated(kind, primary, pipelined):
+    # Scripts return to the greenlet that has built their node, and fixtures run in another one.
+    cluster = steady_cluster()
+    client, key = cluster.client(1), cluster.key_of(primary)
+    assert client.ask("RPUSH", b"{%b}list" % key, "job") == 1
+    assert client.ask("SET", b"{%b}tagged" % key, 1, "TAGS", 1, "tag") == b"OK"
+    assert client.ask("EVAL", "return 1", 1, key) == 1
+    cluster.run(1.0)
+    assert client.ask("WAIT", 2, 0) == 2
+    withhold_from_replicas(cluster, primary)
+    # The last write is replicated, and alone would satisfy WAIT.
+    commands = [*WRITES[kind](key), ("SET", cluster.key_of(3), 1), ("WAIT", 1, 300)]
+    replies = ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands]
+    assert not any(isinstance(each, Exception) for each in replies)
+    assert replies[-1] == 0
+
+
+def test_a_later_wait_still_covers_a_write_that_an_earlier_one_did_not_confirm(cluster):
+    client = cluster.client(1)
+    withhold_from_replicas(cluster, 2)
+    assert [client.ask("SET", cluster.key_of(2), 1), client.ask("WAIT", 1, 100)] == [b"OK", 0]
+    assert [client.ask("SET", cluster.key_of(3), 1), client.ask("WAIT", 1, 100)] == [b"OK", 0]
+
+
+def test_a_later_wait_for_more_replicas_covers_the_earlier_writes(cluster):
+    client = cluster.client(1)
+    cluster.node(2).sharding.replication.replicator.feeds[3].window.max_count = 0
+    assert [client.ask("SET", cluster.key_of(2), 1), client.ask("WAIT", 1, 100)] == [b"OK", 1]
+    assert [client.ask("SET", cluster.key_of(3), 1), client.ask("WAIT", 2, 400)] == [b"OK", 1]
+
+
+def test_wait_without_a_write_of_its_own_covers_those_of_other_connections(cluster):
+    client = cluster.client(1)
+    assert [client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
+    withhold_from_replicas(cluster, 2)
+    assert cluster.ask(3, "SET", cluster.key_of(2), 1) == b"OK"
+    assert [client.ask("PING"), client.ask("GET", cluster.key_of(1)), client.ask("WAIT", 1, 100)] == [b"PONG", b"1", 0]
+
+
+def test_counts_of_one_store_do_not_confirm_a_write_to_another(cluster):
+    client = cluster.client(1, 1)
+    assert client.ask("SET", cluster.key_of(2), 1) == b"OK"
+    cluster.run(1.0)
+    cluster.node(2).sharding.replication.replicator.feeds[3].rejected["db1"] = {b"key"}
+    cluster.node(2).sharding.replication.replicator.feeds[3].resend_rejected = lambda store: None
+    assert [client.ask("SELECT", 0), client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 0)] == [b"OK", b"OK", 2]
+    assert [client.ask("SELECT", 1), client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 400)] == [b"OK", b"OK", 1]
+
+
+def test_wait_asks_all_nodes_after_the_ring_has_changed(cluster):
+    client = cluster.client(1)
+    assert client.ask("SET", cluster.key_of(2), 1) == b"OK"
+    assert cluster.ask(1, "HYPERCACHE.NODE", "WEIGHT", 3, 64) == b"OK"
+    cluster.wait(lambda: not cluster.state.plan)
+    cluster.run(1.0)
+    before = forwarded(cluster)
+    assert client.ask("WAIT", 2, 0) == 2
+    assert forwarded(cluster) == before + 2
+
+
+@pytest.mark.parametrize("timeout_ms", [20, 300, 700])
+def test_a_pipelined_wait_ends_at_its_timeout(cluster, timeout_ms):
+    client = cluster.client(1)
+    cluster.pause(3)
+    replies = client.send_all(("SET", cluster.key_of(2), 1), ("WAIT", 2, timeout_ms))
+    cluster.run(timeout_ms / 1000 - 0.01)
+    assert len(replies) < 2
+    cluster.run(0.05)
+    assert replies[0] == b"OK"
+    assert replies[1] in (0, 1)
+
+
+def test_wait_is_woken_by_an_ack_that_it_has_requested(cluster):
+    client = cluster.client(1)
+    replicator = cluster.node(1).sharding.replication.replicator
+    replies = client.send_all(("SET", cluster.key_of(1), 1), ("WAIT", 2, 0))
+    began = cluster.world.clock.seconds()
+    cluster.wait(lambda: replicator.progress.waiting, step=0.00001)
+    cluster.wait(lambda: not any(feed.window.requests for feed in replicator.feeds.values()), step=0.00001)
+    cluster.run(0.00001)
+    assert replies == [b"OK", 2]
+    assert cluster.world.clock.seconds() - began < ANSWERS_DELAY_SECONDS
+
+
+def test_a_failure_during_a_wait_is_reported_only_by_that_wait(cluster):
+    client, key = cluster.client(1), cluster.key_of(3)
+    assert client.ask("SET", key, 1) == b"OK"
+    cluster.kill(3)
+    assert client.ask("WAIT", 1, 0) == 0
+    assert [client.ask("SET", key, 2), client.ask("WAIT", 1, 0)] == [b"OK", 1]
+
+
+@pytest.mark.parametrize("pipelined", [False, True])
+def test_a_node_that_may_have_missed_a_failover_confirms_no_forwarded_write(cluster, pipelined):
+    client, commands = cluster.client(1), [("SET", cluster.key_of(2), 1), ("WAIT", 1, 300)]
+    cluster.node(1).server.cluster.copies.written.is_fenced = lambda store: True
+    replies = ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands]
+    assert replies == [b"OK", 0]
