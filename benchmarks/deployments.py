@@ -5,6 +5,7 @@ The measure is the CPU time of all server processes per request, from the first 
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -35,7 +36,8 @@ _QUICK_RUN_SECONDS: Final = 0.15
 _REQUESTS_MAX_COUNT: Final = 100_000_000
 _KEYS_COUNT: Final = 20_000
 _LARGE_KEYS_COUNT: Final = 500
-_FRAMEWORKS_PYTHON: Final = Path(sys.prefix) / "frameworks" / "bin" / "python"
+_FRAMEWORKS: Final = Path(sys.prefix) / "frameworks"
+_JOB_PROGRAMS: Final = {"RQ": "rq_jobs.py", "Celery": "celery_jobs.py", "BullMQ": "bullmq_jobs.js"}
 
 _STRINGS: Final = {"SET": "SET KEY VALUE", "GET": "GET KEY"}
 _LARGE: Final = {"SET": "SET KEY LARGE", "GET": "GET KEY"}
@@ -88,7 +90,7 @@ SCENARIOS: Final = {
     "unsharded-production": Scenario("the same, unsharded, at the primary", _UNSHARDED_PRODUCTION, entry="primary"),
     "unsharded": Scenario("three nodes, unsharded, at the primary", _UNSHARDED, _WRITES, entry="primary"),
     "unsharded-replica": Scenario("three nodes, unsharded, at another node", _UNSHARDED, _WRITES, entry="replica"),
-    "jobs": Scenario("RQ on three nodes", _UNSHARDED, kind="jobs", entry="primary"),
+    "jobs": Scenario("on three nodes", _UNSHARDED, kind="jobs", entry="primary"),
 }
 
 
@@ -180,12 +182,13 @@ class Runs:
             yield Measurement(f"{scenario.label}: {label}", costs, against_best=True)
 
     def _jobs(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
-        if not _FRAMEWORKS_PYTHON.exists():
-            click.echo("Skipping the jobs: RQ is not installed (make frameworks).", err=True)
+        if not _FRAMEWORKS.exists():
+            click.echo("Skipping the jobs: the frameworks are not installed (make frameworks).", err=True)
             return
-        rates, costs = self.medians(systems, lambda name: _run_jobs(systems[name], 2 * self._seconds))
-        yield Measurement(f"{scenario.label}: jobs/s with one worker", rates, more_is_better=True, against_best=True)
-        yield Measurement(f"{scenario.label}: per job", costs, against_best=True)
+        for queue in _JOB_PROGRAMS:
+            rates, costs = self.medians(systems, lambda name, queue=queue: _run_jobs(queue, systems[name], 2 * self._seconds))
+            yield Measurement(f"{queue} {scenario.label}: jobs/s with one worker", rates, more_is_better=True, against_best=True)
+            yield Measurement(f"{queue} {scenario.label}: per job", costs, against_best=True)
 
 
 def prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access:
@@ -203,17 +206,20 @@ def prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access
     return access
 
 
-def _run_jobs(servers: list[Server], seconds: float) -> tuple[float, float]:
+def _run_jobs(queue: str, servers: list[Server], seconds: float) -> tuple[float, float]:
     """Return the jobs per second, and the servers' CPU microseconds per job."""
+    program = Path(__file__).with_name(_JOB_PROGRAMS[queue])
     # -P keeps this folder, whose modules shadow libraries, out of the import path.
-    command = [str(_FRAMEWORKS_PYTHON), "-P", str(Path(__file__).with_name("rq_jobs.py")), str(servers[0].port), str(seconds)]
-    with subprocess.Popen(pinned(CLIENT_CORE, command), stdout=subprocess.PIPE, text=True) as process:
+    runtime = [str(_FRAMEWORKS / "bin" / "python"), "-P"] if program.suffix == ".py" else ["node"]
+    command = pinned(CLIENT_CORE, [*runtime, str(program), str(servers[0].port), str(seconds)])
+    environment = os.environ | {"NODE_PATH": str(_FRAMEWORKS / "node" / "node_modules")}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
         assert process.stdout
         process.stdout.readline()
         before = cpu_seconds(servers)
         output = process.stdout.readline()
         cpu = cpu_seconds(servers) - before
     if process.returncode:
-        raise SystemExit(f"RQ failed against {servers[0].name}")
+        raise SystemExit(f"{queue} failed against {servers[0].name}")
     count, elapsed = map(float, output.split())
     return count / elapsed, cpu / count * 1e6
