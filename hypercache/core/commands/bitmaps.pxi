@@ -156,8 +156,6 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
         if not lookup_string(engine, &a[3 + i], &strings[i]):
             return False
         value.size = max(value.size, strings[i].size)
-    if not value.size and target.record != NULL and not can_delete(engine):
-        return False
     for i in range(count):
         count_read(engine, &strings[i].found)
         if i or how == 3:

@@ -128,7 +128,7 @@ cdef bint run_copy_or_rename(Engine engine, int op, Argument* a, int count, Outp
     record = source.record
     if record == NULL or record.value_size == OBJECT or has_blocked_client(engine, &a[1]) or has_blocked_client(engine, &a[2]):
         return False
-    if tags_of(record).size or (op != COPY and not can_delete(engine)):
+    if tags_of(record).size:
         return False
     if op == COPY:
         count_read(engine, &source)

@@ -120,9 +120,8 @@ cdef int pop_random_packed(
         words += not to_int64(members[count].ptr, members[count].size, &number)
         rows[count] = positions[count] = count
         count += 1
-    if (0 < words < count and words <= wanted) or (wanted >= count and not can_delete(engine)):
-        # Either only integers may remain, and a packed set cannot record that it is not an intset; or the key is deleted and needs
-        # a tombstone.
+    if 0 < words < count and words <= wanted:
+        # Only integers may remain, and a packed set cannot record that it is not an intset.
         return FALLBACK
     rng = engine.core.server.rng
     if request.count == 2:

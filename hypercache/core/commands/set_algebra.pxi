@@ -184,7 +184,7 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, OutputBuffer
             if not splice(&builder, builder.size, 0, &members[i]):
                 return False
         builder.count = count
-        if not fits(&builder, SET_CODE) or (not count and target.record != NULL and not can_delete(engine)):
+        if not fits(&builder, SET_CODE):
             return False
         add_number(out, c":", count)
     for i in range(<int>keys):
@@ -221,9 +221,8 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
     if moves:
         remove_from_set(&rest, &left, &found)
         view(&rest, &left)
-        if not can_delete(engine) if not rest.count else has_non_integer(&value) and not has_non_integer(&left):
-            # Either the source is deleted and needs a tombstone; or only integers remain, and a packed set cannot record that it is
-            # not an intset.
+        if rest.count and has_non_integer(&value) and not has_non_integer(&left):
+            # Only integers remain, and a packed set cannot record that it is not an intset.
             return False
         if target.record == NULL:
             begin_empty(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)

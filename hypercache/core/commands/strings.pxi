@@ -161,8 +161,8 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
     cdef int op = request.op, count = request.count
     cdef int64_t number = 0, deadline = 0
     cdef Record* record
-    # A journaled deadline change must name the version that it follows, which Python does. It also knows who is an importer.
-    if table.dirty is not None or table.importing:
+    # Python knows who is an importer.
+    if table.importing:
         return False
     if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT):
         if not 3 <= count <= 4 or not to_int64(a[2].ptr, a[2].size, &number) or not -MAX_SECONDS < number < MAX_SECONDS:
@@ -189,7 +189,7 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
         if record == NULL or (op == GETEX and (count == 2 or (not deadline and not record.key_size & EXPIRES))):
             return True
         if op == GETDEL:
-            table.remove(a[1].ptr, a[1].size, request.slot, request.hashed)
+            remove_key(engine, &a[1], request.slot, request.hashed)
             return True
     elif op == PERSIST:
         if record == NULL or not record.key_size & EXPIRES:
@@ -202,14 +202,29 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
     else:
         add(out, b":1\r\n", 4)
         if deadline <= table.now:
-            table.remove(a[1].ptr, a[1].size, request.slot, request.hashed)
+            remove_key(engine, &a[1], request.slot, request.hashed)
             return True
     if deadline and deadline <= table.now:
-        table.remove(a[1].ptr, a[1].size, request.slot, request.hashed)
+        remove_key(engine, &a[1], request.slot, request.hashed)
         return True
-    table.clock += 1
-    table.change_deadline(a[1].ptr, a[1].size, request.slot, request.hashed, deadline, table.clock, table.own)
+    set_deadline(engine, &a[1], request, record, deadline)
     return True
+
+
+cdef int set_deadline(Engine engine, Argument* key, Request* request, Record* record, int64_t deadline) except -1:
+    """Change a live record's deadline, and journal the version that this follows (`hypercache.store.store.Store.set_deadline`)."""
+    cdef Table table = engine.table
+    cdef uint64_t clock = record.clock, origin = origin_of(record, table.own)
+    cdef bint may_have_deltas = record.value_size == OBJECT or value_size(record) >= DELTA_VALUE_BYTES
+    cdef bytes name
+    table.clock += 1
+    table.change_deadline(key.ptr, key.size, request.slot, request.hashed, deadline, table.clock, table.own)
+    if table.dirty is not None:
+        name, follows = bytes_of(key), stamp_from(clock, origin)
+        table.dirty.setdefault(name, follows)
+        if may_have_deltas and engine.store.operation_log.leads_to(name, follows):
+            engine.store.operation_log.note(name, follows, stamp_from(table.clock, table.own), ())
+    return 0
 
 
 cdef bint has_repeats(Argument* a, int first, int count) except -1:
@@ -231,8 +246,6 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
     cdef Argument* key
     cdef Record* record
     if step == 2 and (not count & 1 or not engine.ensure_memory()):
-        return False
-    if op in (DEL, UNLINK) and table.dirty is not None and not table.alone:
         return False
     # Check all keys before changing any: if one needs Python, the whole command falls back.
     while op != MSET and first < count:
@@ -267,10 +280,7 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
             elif op in (DEL, UNLINK):
                 if record != NULL:
                     number += 1
-                    table.remove(key.ptr, key.size, keys[i].slot, keys[i].hashed)
-                    if table.dirty is not None:
-                        table.clock += 1
-                        table.dirty[PyBytes_FromStringAndSize(key.ptr, key.size)] = 0
+                    remove_key(engine, key, keys[i].slot, keys[i].hashed)
             else:
                 engine.count_lookup(record)
                 number += record != NULL

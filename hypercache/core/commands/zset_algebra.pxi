@@ -223,8 +223,6 @@ cdef bint put_sorted_set(
     elif engine.table.is_leased(key, slot):
         return False
     elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
-        if not can_delete(engine):
-            return False
         remove_key(engine, key, slot, hashed)
     return True
 

@@ -212,7 +212,7 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
     if op == HRANDFIELD:
         return reply_random_entries(engine, request, a, entries, op, out)
     if op == HDEL:
-        if count < 3 or (entries.count <= <uint32_t>count and not can_delete(engine)):
+        if count < 3:
             return FALLBACK
         for i in range(2, count):
             result += drop_field(entries, &a[i])

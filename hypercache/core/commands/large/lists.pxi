@@ -247,9 +247,6 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
             engine.reply_nil(out)
         return UNCHANGED
     if op == LREM:
-        # The list may become empty.
-        if not can_delete(engine):
-            return FALLBACK
         first = remove_equal(chunks, &a[3], first)
         add_number(out, c":", first)
         return CHANGED if first else UNCHANGED
@@ -263,8 +260,6 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
         return FALLBACK
     bound(&first, &last, size)
     if op == LTRIM:
-        if first == last and not can_delete(engine):
-            return FALLBACK
         drop_elements(chunks, size - last, False)
         drop_elements(chunks, first, True)
         add(out, b"+OK\r\n", 5)
@@ -287,8 +282,6 @@ cdef int pop_large(Engine engine, Request* request, Argument* a, ChunkList* chun
     if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and wanted >= 0)):
         return FALLBACK
     wanted = min(wanted, chunks.total)
-    if wanted == chunks.total and not can_delete(engine):
-        return FALLBACK
     if request.count == 3:
         add_number(out, c"*", wanted)
     pop_elements(chunks, wanted, request.op == LPOP, out)
@@ -313,8 +306,6 @@ cdef bint pop_large_first(Engine engine, KeyLookup* found, int64_t wanted, bint 
     if type(value) is not LargeList or engine.table.copies:
         return False
     chunks = &(<LargeList>value).chunks
-    if chunks.total <= max(wanted, <int64_t>1) and not can_delete(engine):
-        return False
     add(out, b"*2\r\n", 4)
     add_bulk(out, found.key.ptr, found.key.size)
     if wanted:
@@ -373,8 +364,6 @@ cdef bint move_large_element(
             ]
         commit_in_place(engine, source.key, source.slot, source.hashed, source.record, one, by)
     else:
-        if (rest.count if one is None else one.chunks.total) == 1 and not can_delete(engine):
-            return False
         if target.record != NULL and target.record.value_size == OBJECT:
             value = value_of(target.record)
             if type(value) is not LargeList:

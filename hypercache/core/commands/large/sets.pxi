@@ -153,7 +153,7 @@ cdef int run_on_large_set(Engine engine, Request* request, Argument* a, LargeSet
         return reply_random_entries(engine, request, a, entries, op, out)
     if op == SPOP:
         return pop_random_large(engine, request, a, value, out)
-    if count < 3 or (op == SREM and entries.count <= <uint32_t>count and not can_delete(engine)):
+    if count < 3:
         return FALLBACK
     for pos in range(2, count):
         result += put_in_set(value, &a[pos]) if op == SADD else drop_from_set(value, &a[pos])
@@ -171,7 +171,7 @@ cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet
         request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)
     ):
         return FALLBACK
-    if entries.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT or (wanted >= entries.count and not can_delete(engine)):
+    if entries.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT:
         return FALLBACK
     rng = engine.core.server.rng
     if request.count == 3:
@@ -272,7 +272,7 @@ cdef bint move_large_member(Engine engine, KeyLookup* source, KeyLookup* target,
     cdef PackedBuilder builder
     cdef Argument found
     cdef bint is_new = True
-    if type(value) is not LargeSet or engine.table.copies or (len(value) == 1 and not can_delete(engine)):
+    if type(value) is not LargeSet or engine.table.copies:
         return False
     if target.record == NULL:
         begin_empty(&builder, engine.core.scratch)

@@ -331,7 +331,7 @@ cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSo
         reply_score(engine, score, out)
         return CHANGED if result else UNCHANGED
     if op == ZREM:
-        if count < 3 or (value.entries.count <= <uint32_t>count and not can_delete(engine)):
+        if count < 3:
             return FALLBACK
         for i in range(2, count):
             result += drop_scored(value, &a[i])
@@ -348,8 +348,6 @@ cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSo
         if not by_member(&a[2], &a[3], &ranked, &span):
             return FALLBACK
     elif op != ZREMRANGEBYRANK or not by_rank(&a[2], &a[3], ranked.count, &span):
-        return FALLBACK
-    if span.end - span.begin == ranked.count and not can_delete(engine):
         return FALLBACK
     add_number(out, c":", span.end - span.begin)
     if span.begin == span.end:
@@ -400,8 +398,6 @@ cdef int pop_large_members(Engine engine, Request* request, Argument* a, LargeSo
     if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and wanted >= 0)):
         return FALLBACK
     wanted = min(wanted, size)
-    if wanted == size and not can_delete(engine):
-        return FALLBACK
     add_number(out, c"*", wanted if nested else 2 * wanted)
     if wanted:
         engine.core.replicate_as = pop_scores(engine, &a[1], value, wanted, highest, nested, out)
@@ -433,8 +429,6 @@ cdef bint pop_large_scored(
     if type(value) is not LargeSortedSet or engine.table.copies:
         return False
     maximum = min(maximum, (<LargeSortedSet>value).ranks.total)
-    if maximum == (<LargeSortedSet>value).ranks.total and not can_delete(engine):
-        return False
     add(out, b"*2\r\n" if nested else b"*3\r\n", 4)
     add_bulk(out, key.ptr, key.size)
     if nested:

@@ -41,6 +41,14 @@ cdef bint reply_missing(Engine engine, Request* request, Argument* a, OutputBuff
             add(out, b"_\r\n", 3)
         else:
             add(out, b"*-1\r\n", 5)
+    elif op in (SREM, HDEL, ZREM) and count >= 3:
+        add(out, b":0\r\n", 4)
+    elif op == HMGET and count >= 3:
+        add_number(out, c"*", count - 2)
+        for _ in range(count - 2):
+            engine.reply_nil(out)
+    elif op in (HKEYS, HVALS, SMEMBERS, HGETALL) and count == 2:
+        add_number(out, (c"~" if op == SMEMBERS else c"%" if op == HGETALL else c"*") if engine.resp3 else c"*", 0)
     elif op == ZSCAN and count == 3 and a[2].size == 1 and a[2].ptr[0] == c"0":
         add(out, b"*2\r\n$1\r\n0\r\n*0\r\n", 15)
     else:
@@ -75,17 +83,17 @@ cdef inline bint competes_with_waiters(Engine engine, Request* request) except -
     return False
 
 
-cdef inline bint can_delete(Engine engine) noexcept:
-    """Return whether a key can be deleted without a tombstone."""
-    return engine.table.dirty is None or engine.table.alone
-
-
 cdef int remove_key(Engine engine, Argument* key, uint32_t slot, uint64_t hashed) except -1:
+    """Delete an existing key with a new stamp, and journal the deletion (`hypercache.store.store.Store.delete`)."""
     cdef Table table = engine.table
+    cdef bytes name
     table.remove(key.ptr, key.size, slot, hashed)
     if table.dirty is not None:
+        name = PyBytes_FromStringAndSize(key.ptr, key.size)
         table.clock += 1
-        table.dirty[PyBytes_FromStringAndSize(key.ptr, key.size)] = 0
+        table.dirty[name] = 0
+        if not table.alone:
+            table.deleted.bury(slot, name, stamp_from(table.clock, table.own))
     return 0
 
 
@@ -205,7 +213,7 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
     ):
         out.size = replies
         return False
-    if not outcome or not fits(&builder, code) or (not builder.count and outcome == CHANGED and not can_delete(engine)):
+    if not outcome or not fits(&builder, code):
         out.size = replies
         return engine.core.grows[op] and may_outgrow(request, a, record) and outgrow(engine, request, a, record, out)
     engine.count_lookup(record)

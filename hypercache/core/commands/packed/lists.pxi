@@ -237,7 +237,7 @@ cdef bint pop_first(
         engine.table.misses += i
         engine.table.hits += 1
         return True
-    if not open_record(found.record, LIST_CODE, &value) or (value.count <= max(wanted, 1) and not can_delete(engine)):
+    if not open_record(found.record, LIST_CODE, &value):
         return False
     engine.table.misses += i
     engine.table.hits += 1
@@ -271,7 +271,7 @@ cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left,
     if source.record.value_size == OBJECT or (target.record != NULL and target.record.value_size == OBJECT):
         return move_large_element(engine, &source, &target, from_left, to_left, out)
     same = source.record == target.record
-    if not open_record(source.record, LIST_CODE, &value) or (value.count == 1 and not same and not can_delete(engine)):
+    if not open_record(source.record, LIST_CODE, &value):
         return False
     begin_with(&rest, engine.core.scratch, &value)
     next_string(&value, &element)
