@@ -15,7 +15,8 @@ from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, R
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.feature_level import Announcement, next_raise
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
-from hypercache.cluster_state.state import UNITS, MemberState
+from hypercache.cluster_state.state import UNITS, MemberState, NodeKind
+from hypercache.cluster_state.worker_ids import workers_among
 from hypercache.cluster_state.zones import choose_voters
 from hypercache.limits import DATABASES_COUNT, RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
 from hypercache.releases import FIRST_COMMITTED_LEVEL
@@ -79,6 +80,7 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         or _change_group(state, view, policy)
         or next_ring_action(state, ring_view)
         or _remove_drained(state, view)
+        or _dismiss_worker(state)
         or next_raise(state, view.announced)
     )
 
@@ -240,3 +242,12 @@ def _remove_drained(state: ControlState, view: GroupView) -> RemoveMember | None
         if leaves and not state.in_group(node_id) and node_id not in view.voters and node_id not in view.learners:
             return RemoveMember(node_id)
     return None
+
+
+def _dismiss_worker(state: ControlState) -> SetMemberState | None:
+    """Make a worker leave that is down and whose proxy was removed."""
+    down = [each.node_id for each in state.members.values() if each.node_type == NodeKind.PROXY and each.state is MemberState.DOWN]
+    orphans = workers_among(set(state.removed) - state.members.keys(), down) if down else []
+    return (
+        SetMemberState(min(orphans), MemberState.LEAVING, "its proxy was removed", MemberState.DOWN, gone=True) if orphans else None
+    )

@@ -14,6 +14,7 @@ from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Lead
 from hypercache.cluster_state.members import set_state
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Plan, RingMember
+from hypercache.cluster_state.worker_ids import worker_id
 
 COMMIT = 10_000
 STATES = {
@@ -222,6 +223,25 @@ def test_a_change_for_which_the_new_voters_have_no_majority_waits() -> None:
     assert group("uul", "123", reachable={1, 3}) is None
     # Once 2 is out, the leader continues alone.
     assert group("udl", "123", down_seconds={2: 60.0}) == "1/2"
+
+
+@pytest.mark.parametrize(
+    ("removed", "held", "kind", "leaves"),
+    [
+        (77, MemberState.DOWN, NodeKind.PROXY, True),
+        (77, MemberState.UP, NodeKind.PROXY, False),
+        (77, MemberState.DOWN, NodeKind.STORAGE, False),
+        (78, MemberState.DOWN, NodeKind.PROXY, False),
+    ],
+)
+def test_a_worker_leaves_when_it_is_down_and_its_proxy_was_removed(
+    removed: int, held: MemberState, kind: NodeKind, leaves: bool
+) -> None:
+    state, view = cluster("u", "1", removed=(removed,))
+    worker = Member(worker_id(77, 2), "10.0.0.77:3", node_type=kind, state=held, boot=1, vnodes=0)
+    action = next_action(msgspec.structs.replace(state, members={**state.members, worker.node_id: worker}), view, Policy())
+    expected = SetMemberState(worker.node_id, MemberState.LEAVING, "its proxy was removed", MemberState.DOWN, gone=True)
+    assert action == (expected if leaves else None)
 
 
 def test_a_leader_that_was_removed_hands_over() -> None:

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from hypercache.cluster_state.worker_ids import worker_number
 from hypercache.config.saved_text import decoded
 from hypercache.errors import ConfigurationError
 from hypercache.limits import CREDENTIALS_MAX_COUNT
@@ -86,12 +87,16 @@ class Keyring:
         return self._by_id.get(key_id)
 
     def of_node(self, node_id: int) -> tuple[NodeCredential, ...]:
-        """Return the keys bound to a node, or the shared keys for `ANY_NODE`, newest first."""
-        return tuple(self._by_node.get(node_id, ()))
+        """Return the keys bound to a node, or the shared keys for `ANY_NODE`, newest first. A worker has its proxy's keys."""
+        if node_id in self._by_node or node_id == ANY_NODE:
+            return tuple(self._by_node.get(node_id, ()))
+        return next(
+            (tuple(keys) for owner, keys in self._by_node.items() if owner != ANY_NODE and worker_number(owner, node_id)), ()
+        )
 
     def bound(self, node_id: int, now: float, skew: float) -> bool:
         """Return whether a node has its own key that is valid on every clock within ``skew`` seconds of ``now``."""
-        return any(each.valid(now, -skew) for each in self._by_node.get(node_id, ()))
+        return any(each.valid(now, -skew) for each in self.of_node(node_id))
 
     def choose(self, node_id: int, now: float, skew: float) -> NodeCredential | None:
         """Return the key that a node should use, or None.

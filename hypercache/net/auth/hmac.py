@@ -25,7 +25,7 @@ from zope.interface import implementer
 from hypercache.errors import AuthenticationError
 from hypercache.interfaces import IAuthentication, IAuthProvider
 from hypercache.net.auth.credentials import ANY_NODE, Keyring, NodeCredential, instant
-from hypercache.net.auth.identity import mismatch
+from hypercache.net.auth.identity import is_valid_for, mismatch
 from hypercache.wire import Capability
 from hypercache.wire.signing import DIALLER, LISTENER, SessionKeys, derive_keys, proof, verify_proof
 
@@ -151,7 +151,7 @@ class SharedKeyProvider:
             raise AuthenticationError(f"key {key_id!r} is not valid before {instant(credential.valid_from)}")
         if not credential.valid(now, skew):
             raise AuthenticationError(f"key {key_id!r} expired at {instant(credential.valid_to)}")
-        if credential.node_id not in (ANY_NODE, dialler):
+        if credential.node_id != ANY_NODE and not is_valid_for(credential.node_id, handshake.hello):
             raise AuthenticationError(f"key {key_id!r} belongs to node {credential.node_id}, but node {dialler} uses it")
         if credential.node_id == ANY_NODE and keys.bound(dialler, now, skew):
             raise AuthenticationError(f"node {dialler} has a key of its own, and uses the shared key {key_id!r}")
