@@ -70,9 +70,18 @@ class NodeOptions(usage.Options):
             ("--data-dir", "node.data_dir", self["data-dir"]),
             ("--name", "node.name", self["name"]),
             ("--join", "cluster.join", ",".join(self["join"]) or None),
+            ("--workers", "proxy.workers", self.get("workers")),
         ]
         given = [(option, name, value) for option, name, value in options if value is not None]
         return read_settings(self["config"], self["set"], environment=os.environ, options=given)
+
+
+class ProxyOptions(NodeOptions):
+    """The options of a proxy."""
+
+    optParameters = [  # noqa: RUF012 - required by usage.Options
+        ["workers", None, None, "Serve the clients in this many processes, to use as many cores [default: one process]"],
+    ]
 
 
 class Options(usage.Options):
@@ -80,7 +89,7 @@ class Options(usage.Options):
 
     subCommands = [  # noqa: RUF012 - required by usage.Options
         ["node", None, NodeOptions, "Cache node: stores keys and serves Redis clients"],
-        ["proxy", None, NodeOptions, "Proxy: a single endpoint for the cluster; requires --join"],
+        ["proxy", None, ProxyOptions, "Proxy: a single endpoint for the cluster; requires --join"],
         ["storage", None, NodeOptions, "Storage node: persists keys in LMDB, Redis or PostgreSQL"],
     ]
 
@@ -111,7 +120,7 @@ def makeService(options: Options) -> IService:
         raise SystemExit("\n".join(f"hypercache: {problem}" for problem in errors))
     for remark in reading.remarks:
         _log.warn("{remark}", remark=remark)
-    role: Any = _role(name)
+    role: Any = _role(name, reading.settings)
 
     def read() -> Settings:
         reading = given.read()
@@ -136,12 +145,16 @@ def makeService(options: Options) -> IService:
         raise SystemExit(f"hypercache: {reading.placed(str(error))}") from None
 
 
-def _role(name: str) -> Callable[[Settings, Any], Role]:
+def _role(name: str, settings: Settings) -> Callable[[Settings, Any], Role]:
     """Return the service class of a role, without importing the other roles."""
     if name == "storage":
         from hypercache.roles.storage import StorageService
 
         return StorageService
+    if name == "proxy" and settings.proxy.workers:
+        from hypercache.roles.workers.supervisor import SupervisorService
+
+        return SupervisorService
     if name == "proxy":
         from hypercache.roles.proxy import ProxyService
 

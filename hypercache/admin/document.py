@@ -24,6 +24,7 @@ _TITLES: Final = {
     "Replication": {"replication": metrics.REPLICATION},
     "Raft, and stores of level quorum": {"raft": metrics.RAFT, "quorum": metrics.QUORUM},
     "Storage nodes": {"storage": metrics.STORAGE},
+    "Workers of a proxy": {"workers": metrics.WORKERS},
     "The node": {
         "node": Section((metrics.INFO, metrics.BOOT, metrics.RESTING)),
         "paths": Section((metrics.COMPILED,), "path,reason"),

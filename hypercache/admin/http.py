@@ -49,13 +49,14 @@ class AdminResource(Resource):
     ) -> None:
         super().__init__()
         self._exposition = exposition
+        self._refresh: Callable[[], Awaitable[None]] | None = None
         self._pages: dict[str, Callable[[Request], bytes | int]] = {
             "/": lambda request: json_body(request, _PATHS),
             "/health": partial(self._health, {"starting", "draining"}),
             "/health/live": partial(self._health, set()),
             "/health/ready": partial(self._health, {"starting", "draining", "not serving"}),
-            "/metrics": self._metrics,
-            "/stats": lambda request: json_body(request, with_string_ids(exposition.stats())),
+            "/metrics": partial(self._refreshed, self._metrics),
+            "/stats": partial(self._refreshed, lambda request: json_body(request, with_string_ids(self._exposition.stats()))),
             "/status": lambda request: _report(request, status()),
         }
         if cluster is not None:
@@ -64,6 +65,10 @@ class AdminResource(Resource):
         self.draining = False  # the node is shutting down
         self.waits_for = ""  # the start-up step that the node waits for; empty once it has started
         self.not_ready_reason = not_ready_reason  # returns why a started node is not ready; empty if it is
+
+    def expose(self, exposition: Exposition, refresh: Callable[[], Awaitable[None]]) -> None:
+        """Serve other statistics, which ``refresh`` updates before each response."""
+        self._exposition, self._refresh = exposition, refresh
 
     def not_ready(self) -> str:
         """Return why the node is not ready; empty if it is."""
@@ -95,6 +100,13 @@ class AdminResource(Resource):
             condition = {"status": "not serving", "reason": reason}
         request.setResponseCode(503 if condition["status"] in failing else 200)
         return json_body(request, condition)
+
+    def _refreshed(self, page: Callable[[Request], bytes], request: Request) -> bytes | int:
+        async def later(refresh: Callable[[], Awaitable[None]]) -> bytes:
+            await refresh()
+            return page(request)
+
+        return page(request) if self._refresh is None else respond_later(request, later(self._refresh))
 
     def _metrics(self, request: Request) -> bytes:
         body, content_type = self._exposition.render(request.getHeader("accept") or "")

@@ -391,6 +391,16 @@ EXPIRY: Final = Section(
     ),
     "credential",
 )
+WORKERS: Final = Section(
+    (
+        MetricSpec("ready", "hypercache_worker_ready", _GAUGE, "1 while a worker of the proxy responds and can serve clients."),
+        MetricSpec("restarts", "hypercache_worker_restarts", _COUNTER, "Restarts of the worker after it exited or hung."),
+        MetricSpec("clients", "hypercache_worker_clients", _GAUGE, "Clients that are connected to the worker."),
+        MetricSpec("cpu_seconds", "hypercache_worker_cpu_seconds", _COUNTER, "CPU time of the worker's current process."),
+        MetricSpec("rss", "hypercache_worker_resident_memory_bytes", _GAUGE, "Resident memory of the worker."),
+    ),
+    "worker",
+)
 SECTIONS: Final = {
     "cluster": CLUSTER,
     "slots": SLOTS,
@@ -406,5 +416,6 @@ SECTIONS: Final = {
     "raft": RAFT,
     "storage": STORAGE,
     "quorum": QUORUM,
+    "workers": WORKERS,
 }
 """The sections that are exported unchanged from `/stats`, if the role has them."""

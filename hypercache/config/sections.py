@@ -194,7 +194,7 @@ class LoadingSettings(_Section, frozen=True):
 
 
 class ProxySettings(_Section, frozen=True):
-    """``[proxy]``: read routing, the near cache and circuit breakers."""
+    """``[proxy]``: read routing, the near cache, circuit breakers and workers."""
 
     coalesce: bool = True
     near_cache: Annotated[int, Spec(unit="bytes")] = 0
@@ -207,6 +207,7 @@ class ProxySettings(_Section, frozen=True):
     breaker_failures: int = limits.BREAKER_FAILURES_COUNT
     breaker_backoff: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.BREAKER_BACKOFF_SECONDS
     breaker_backoff_max: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.BREAKER_BACKOFF_MAX_SECONDS
+    workers: Annotated[int, Spec(max=limits.WORKERS_MAX_COUNT)] = 0
 
 
 class RaftSettings(_Section, frozen=True):

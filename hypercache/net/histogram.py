@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import COMPILED
 from hypercache.limits import LATENCY_BOUNDS_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 BOUNDS_SECONDS: Final = LATENCY_BOUNDS_SECONDS
 """The inclusive upper bounds of the buckets."""
 
 PERCENTILES: Final = {"p50": 500, "p90": 900, "p99": 990, "p999": 999}
 """The reported percentiles: name and quantile in thousandths."""
+
+_DURATIONS: Final = ("average_seconds", "slowest_seconds", "total_seconds")
 
 
 class PyHistogram:
@@ -85,3 +90,27 @@ class Latency(Durations):
             result.append(total)
             begin = end
         return result
+
+    def as_numbers(self) -> dict[str, Any]:
+        """Return the state as nested numbers, in which the counts of several histograms can be added up."""
+        return {
+            "counts": {bucket: count for bucket, count in enumerate(self.counts) if count},
+            **{name: getattr(self, name) for name in _DURATIONS},
+        }
+
+
+class LoadedLatency(PyHistogram):
+    """A histogram with the queries of `Latency`, built from `Latency.as_numbers`. The compiled one cannot be assigned to."""
+
+    __slots__ = ()
+
+    count: Any = Latency.count
+    percentile: Any = Latency.percentile
+    cumulative: Any = Latency.cumulative
+
+    def __init__(self, numbers: Mapping[str, Any]) -> None:
+        super().__init__()
+        for bucket, count in numbers["counts"].items():
+            self.counts[bucket] = count
+        for name in _DURATIONS:
+            setattr(self, name, numbers.get(name, 0.0))

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 
-from hypercache.net.histogram import PERCENTILES, Latency
+from hypercache.net.histogram import PERCENTILES, Latency, LoadedLatency
 from hypercache.net.peers.lifecycle import LinkState
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire.schema import Schema
@@ -179,6 +179,26 @@ class MessageMetrics(LinkCounters):
     def link_stats(self) -> dict[str, int]:
         """Return the link counters by name."""
         return {name: getattr(self, name) for name in LINK_COUNTERS}
+
+    def as_numbers(self) -> dict[str, Any]:
+        """Return the state as nested numbers, in which the metrics of several processes can be added up."""
+        meters = {
+            message_type: {
+                "counts": {"sent": meter.sent, "received": meter.received, "errors": meter.errors},
+                "latencies": {"round_trips": meter.round_trips.as_numbers(), "handling": meter.handling.as_numbers()},
+            }
+            for message_type, meter in self._meters.items()
+        }
+        return {"links": self.link_stats(), "meters": meters}
+
+    def load_numbers(self, numbers: Mapping[str, Any]) -> None:
+        """Replace the state with one from `as_numbers`. It is for metrics that no link records to."""
+        for name, count in numbers["links"].items():
+            setattr(self, name, count)
+        for message_type, state in numbers["meters"].items():
+            latencies = {name: LoadedLatency(each) for name, each in state["latencies"].items()}
+            for name, value in (state["counts"] | latencies).items():
+                setattr(self.meter(message_type), name, value)
 
     def get_stats(self) -> dict[str, int | float]:
         """Return `message_stats` and `link_stats` combined."""

@@ -199,6 +199,7 @@ class ProxyMembers:
     def __init__(self, client: ClusterClient, own_id: int, slot_counts: Callable[[], Mapping[int, int]]) -> None:
         self._client = client
         self._own_id = own_id
+        self.proxy_id = own_id  # the member that stands for this proxy; in a worker, its supervisor
         self._slot_counts = slot_counts
 
     def all(self) -> list[MemberFacts]:
@@ -211,7 +212,7 @@ class ProxyMembers:
 
     def remove(self, node_id: int, done: Done) -> None:
         """Remove a member permanently (0 for this proxy), and call ``done`` with the reply."""
-        self._request("remove", node_id or self._own_id, done=done)
+        self._request("remove", node_id or self.proxy_id, done=done)
 
     def transfer(self, node_id: int, done: Done) -> None:
         """Reply with an error: only the leader can transfer leadership, and a proxy does not know the leader."""

@@ -231,6 +231,25 @@ class ClusterReports(Protocol):
         """Call ``done`` with the data of ``/cluster``, or with None if there is none."""
 
 
+class OtherWorkers(Protocol):
+    """The other workers of a proxy. Implemented by `hypercache.roles.workers.others.Others`.
+
+    Each ``done`` gets the outcome, and why it is incomplete; that text is empty if all workers have responded.
+    """
+
+    def run(self, request: list[bytes], done: Callable[[list[bytes], str], None]) -> None:
+        """Run a command on each of them without ACL checks. The outcome is their replies in RESP2."""
+
+    def configure(self, arguments: list[bytes], done: Callable[[list[bytes], str], None]) -> None:
+        """Apply the arguments of CONFIG SET to all processes of the proxy, including future ones."""
+
+    def reset_stats(self, done: Callable[[list[bytes], str], None]) -> None:
+        """Run CONFIG RESETSTAT on each of them, and on the proxy's totals."""
+
+    def has_client(self, client_id: int, done: Callable[[bool, str], None]) -> None:
+        """Find out whether a client of one of them is connected."""
+
+
 class Overrides(Protocol):
     """The cluster-wide values from CONFIG SET. Implemented by `hypercache.cluster.clients.overrides.ClusterOverrides`."""
 

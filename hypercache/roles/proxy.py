@@ -27,6 +27,7 @@ from hypercache.roles.wiring.stats import (
     membership_info,
     peer_link_stats,
 )
+from hypercache.roles.workers.former import FormerWorkers
 from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.net.resp_server.protocol import ClientFactory
 
 
 class ProxyService(Role):
@@ -62,7 +64,7 @@ class ProxyService(Role):
             node_type=NodeType.PROXY,
             capabilities=Capability.CUCKOO_FILTERS if settings.proxy.filters else 0,
         )
-        self.clients = self.client_factory = make_client_factory(context)
+        self.clients = self.client_factory = self._make_clients()
         self.data_path = ProxyWiring(context, self.keyspace, observer, cluster_port, self.clients.table)
 
         # The context that commands run in.
@@ -79,6 +81,7 @@ class ProxyService(Role):
         server = make_server(context, self.clients, self.keyspace, self.process, sections, **services)
         share_parameters(context, server, self.cluster_port)
         self.data_path.serve(server)
+        self.former_workers = FormerWorkers(self.identity.node_id, observer, services["members"], reactor)
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
@@ -88,7 +91,7 @@ class ProxyService(Role):
             cluster_port,
             stats=self._stats,
             status=partial(context.status, observer, cluster_port),
-            not_ready_reason=self.data_path.not_ready_reason,
+            not_ready_reason=self._not_ready_reason,
             clients=self.clients,
             placement=partial(slot_placement, self.data_path.ring, lambda: observer.state, int),
         )
@@ -101,12 +104,22 @@ class ProxyService(Role):
         yield Step("tracer", stop=self._context.tracer.stop)
         # The ports open first, because the proxy advertises their addresses.
         yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
-        yield Step("client port", partial(ports.listen, "resp", self.clients))
+        yield Step("client port", self._open_client_port)
         yield Step("membership", lambda: port.join(ports.host_of("cluster"), ports.client_address()), port.leave)
         yield Step("data path", stop=self.data_path.stop)
+        yield Step("former workers", stop=self.former_workers.stop)
         yield Step("maintenance", partial(self._tick_task.start, EXPIRY_TICK_SECONDS, now=False), self._tick_task.stop)
         yield Step("memory baseline", self.process.begin)
         yield Step("drain", stop=self._close_clients)
+
+    def _make_clients(self) -> ClientFactory:
+        return make_client_factory(self._context)
+
+    def _not_ready_reason(self) -> str:
+        return self.data_path.not_ready_reason()
+
+    async def _open_client_port(self) -> None:
+        await self.ports.listen("resp", self.clients)
 
     async def _close_clients(self) -> None:
         await self.ports.close("resp")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -443,6 +444,7 @@ class ClientFactory(Factory):
         server: the node context for commands; set during wiring.
         user_of: maps a client certificate to a user name; None if certificates do not identify users.
         after_feed: called after the commands of each read have run.
+        next_id: returns the id of a new connection.
         accepted, rejected, cut: counts of accepted, rejected and forcibly closed connections.
         python_received_bytes, python_sent_bytes: bytes received and sent, excluding those that the compiled event loop handled.
     """
@@ -467,7 +469,7 @@ class ClientFactory(Factory):
         self.clients: dict[int, ClientProtocol] = {}
         self.user_of = user_of
         self.after_feed = after_feed or _nothing
-        self._last_id = 0
+        self.next_id: Callable[[], int] = count(1).__next__
         # Rejected clients that are still connected, oldest first.
         self._refused: dict[ClientProtocol, None] = {}
         # Clients whose commands are held back, with the pause state at that time.
@@ -546,8 +548,7 @@ class ClientFactory(Factory):
 
     def buildProtocol(self, addr: IAddress | None) -> ClientProtocol:
         """Return the protocol of a new connection."""
-        self._last_id += 1
-        return ClientProtocol(self, self._last_id)
+        return ClientProtocol(self, self.next_id())
 
     def drain(self, drained: Callable[[], None]) -> None:
         """Close each connection once its replies are sent or it stalls. Call ``drained`` when none is left."""

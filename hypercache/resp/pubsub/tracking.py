@@ -9,7 +9,7 @@ invalidated. Clients in broadcast mode get invalidations for all keys with their
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.limits import TRACKED_KEYS_MAX_COUNT
 from hypercache.listeners import Listeners
@@ -32,6 +32,16 @@ CHANNEL: Final = b"__redis__:invalidate"
 
 _OLDEST_COUNT: Final = 1024
 """Number of eviction candidates fetched at a time."""
+
+
+class RemoteTargets(Protocol):
+    """The redirect targets on the other workers of a proxy. Implemented by `hypercache.roles.workers.others.Redirects`."""
+
+    def is_remote(self, client_id: int) -> bool:
+        """Return whether a client id belongs to another worker."""
+
+    def send(self, tracking: Tracking, keys: Sequence[bytes] | None) -> None:
+        """Send an invalidation to a client's target, and call `Tracking.lose_target` later if that has disconnected."""
 
 
 class Tracking:
@@ -60,7 +70,7 @@ class Tracking:
         self.mode = ""  # ``optin``, ``optout``, ``bcast``, or empty to track every read
         self.noloop = False  # suppress invalidations for the client's own writes
         self.prefixes: dict[bytes, None] = {}  # subscribed key prefixes in ``bcast`` mode
-        self.target: Session | None = None  # the REDIRECT target, if any
+        self.target: Session | None = None  # the REDIRECT target, if there is one in this process
         self.redirect = 0  # the target's client ID, or 0
         # `broken`: the target had disconnected when a message was due.
         # `caching`: CLIENT CACHING was sent for the next command.
@@ -92,6 +102,13 @@ class Tracking:
         self.ran()
         if self.changed or self.flush_all:
             self._trackers.schedule_delivery(self)
+
+    def lose_target(self) -> None:
+        """Handle the news that an invalidation has not reached the redirect target on another worker."""
+        if self.session.tracking is self:
+            self.broken = True
+            if self.session.resp == 3:
+                _push(self.session, [_redirect_broken(self)])
 
     def ran(self) -> None:
         """Reset CLIENT CACHING after a command. Inside MULTI it lasts for the whole transaction."""
@@ -232,6 +249,7 @@ class Trackers:
         self.watchers: Listeners[[]] = Listeners()  # called when a client starts or stops tracking, or prefixes change
         # Processes all pending local changes. It is the bound method `Changes.drain`, because tracked commands call it.
         self.catch_up: Callable[[], None] = lambda: None
+        self.remote: RemoteTargets | None = None  # set in the workers of a proxy
         self._max_keys = TRACKED_KEYS_MAX_COUNT
         self._clients: dict[int, Tracking] = {}
         self._last_id = 0
@@ -387,10 +405,12 @@ class Trackers:
                     elif others:
                         self._add(messages, tracking, others)
         for session, parts in messages.items():
-            if session.channels:
-                # Messages published earlier go first.
-                session.server.channels.flush(session)
-            session.push(b"".join(parts))
+            _push(session, parts)
+
+    def deliver_redirected(self, target: Session, invalidations: Iterable[Sequence[bytes] | None]) -> None:
+        """Deliver the invalidations that clients of another worker redirect to a client here. None stands for flush-all."""
+        if target.resp == 3 or target.channels:
+            _push(target, [_invalidation(target, keys) for keys in invalidations])
 
     def take(self, tracking: Tracking) -> list[bytes]:
         """Return the invalidations that follow a client's replies, for the same write.
@@ -417,17 +437,17 @@ class Trackers:
     def _add(self, messages: dict[Session, list[bytes]], tracking: Tracking, keys: Sequence[bytes] | None) -> None:
         """Encode an invalidation for the client or its redirect target. ``keys`` is None for flush-all."""
         client, target = tracking.session, tracking.target
+        if target is None and tracking.redirect and self.remote is not None:
+            self.remote.send(tracking, keys)
+            return
         if target is not None and target.closing:
             tracking.broken = True
             if client.resp == 3:
-                messages.setdefault(client, []).append(push(3, [bulk(b"tracking-redir-broken"), integer(tracking.redirect)]))
+                messages.setdefault(client, []).append(_redirect_broken(tracking))
             return
         recipient = target or client
-        payload = nil(recipient.resp) if keys is None else bulks(keys)
-        if recipient.resp == 3:
-            messages.setdefault(recipient, []).append(push(3, [bulk(b"invalidate"), payload]))
-        elif target is not None and target.channels:
-            messages.setdefault(recipient, []).append(array([bulk(b"message"), bulk(CHANNEL), payload]))
+        if recipient.resp == 3 or (target is not None and target.channels):
+            messages.setdefault(recipient, []).append(_invalidation(recipient, keys))
 
     def stats(self) -> dict[str, int]:
         """Return the fields for INFO stats."""
@@ -436,6 +456,22 @@ class Trackers:
             "tracking_total_items": self.here.items + self.elsewhere.items,
             "tracking_total_prefixes": len(self.prefixes),
         }
+
+
+def _invalidation(recipient: Session, keys: Sequence[bytes] | None) -> bytes:
+    payload = nil(recipient.resp) if keys is None else bulks(keys)
+    return push(3, [bulk(b"invalidate"), payload]) if recipient.resp == 3 else array([bulk(b"message"), bulk(CHANNEL), payload])
+
+
+def _redirect_broken(tracking: Tracking) -> bytes:
+    return push(3, [bulk(b"tracking-redir-broken"), integer(tracking.redirect)])
+
+
+def _push(session: Session, messages: list[bytes]) -> None:
+    if session.channels:
+        # Messages published earlier go first.
+        session.server.channels.flush(session)
+    session.push(b"".join(messages))
 
 
 def _may_write(entry: Command) -> bool:

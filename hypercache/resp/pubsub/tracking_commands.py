@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from hypercache.resp.session import Session
 
+NO_TARGET: Final = "ERR The client ID you want redirect to does not exist"
 _FLAGS: Final = "noscript loading stale"
 _MODE_SWITCH_HINT: Final = "before disabling tracking for this client, and then re-enabling it with a different mode."
 
@@ -112,7 +113,7 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
 )
 def client_tracking(session: Session, args: list[bytes]) -> bytes | None:
     """Enable or disable invalidation messages for the keys that the client reads, or for key prefixes."""
-    options, prefixes, target = _options(session, args)
+    options, prefixes, redirect, target = parse_tracking(session, args)
     switch = args[2].lower()
     if switch == b"off":
         session.server.trackers.stop(session)
@@ -126,18 +127,20 @@ def client_tracking(session: Session, args: list[bytes]) -> bytes | None:
             prefixes = [b""]
     tracking = session.server.trackers.start(session, prefixes)
     tracking.mode, tracking.noloop = mode, b"NOLOOP" in options
-    tracking.target, tracking.broken = target, False
-    tracking.redirect = 0 if target is None else target.client_id
+    tracking.target, tracking.redirect, tracking.broken = target, redirect, False
     # Every primary must know the prefixes. In the other modes, each read registers its own keys.
     return confirmed(session, OK) if prefixes else OK
 
 
-def _options(session: Session, args: list[bytes]) -> tuple[set[bytes], list[bytes], Session | None]:
-    """Parse CLIENT TRACKING. Return the upper-case options, the prefixes and the redirect target."""
+def parse_tracking(session: Session, args: list[bytes]) -> tuple[set[bytes], list[bytes], int, Session | None]:
+    """Parse CLIENT TRACKING. Raises CommandError.
+
+    Returns the upper-case options, the prefixes, the id of the redirect target or 0, and that target unless another worker has it.
+    """
     options: set[bytes] = set()
     prefixes: list[bytes] = []
     target: Session | None = None
-    i = 3
+    number, i = 0, 3
     while i < len(args):
         option = args[i].upper()
         if option in (b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"):
@@ -147,17 +150,17 @@ def _options(session: Session, args: list[bytes]) -> tuple[set[bytes], list[byte
             prefixes.append(args[i])
         elif i + 1 < len(args) and option == b"REDIRECT":
             i += 1
-            if target is not None:
-                raise CommandError("ERR A client can only redirect to a single other client")
-            number = parse_int(args[i])
             if number:
+                raise CommandError("ERR A client can only redirect to a single other client")
+            number, remote = parse_int(args[i]), session.server.trackers.remote
+            if number and (remote is None or not remote.is_remote(number)):
                 target = next((each.session for each in session.server.clients if each.session.client_id == number), None)
                 if target is None:
-                    raise CommandError("ERR The client ID you want redirect to does not exist")
+                    raise CommandError(NO_TARGET)
         else:
             raise CommandError("ERR syntax error")
         i += 1
-    return options, prefixes, target
+    return options, prefixes, number, target
 
 
 def _mode(session: Session, options: set[bytes], prefixes: list[bytes]) -> str:

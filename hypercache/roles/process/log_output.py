@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 from twisted.logger import (
     FileLogObserver,
@@ -60,6 +60,11 @@ def json_line(event: LogEvent) -> str:
         **{name: event[name] for name in ("trace_id", "request_id") if name in event},
     }
     return json.dumps(fields, default=str) + "\n"
+
+
+def json_observer(file: IO[str], settings: LogSettings) -> ILogObserver:
+    """Return an observer that writes the events of ``log.level`` to a file as JSON."""
+    return FilteringLogObserver(FileLogObserver(file, json_line), [LogLevelFilterPredicate(_LEVELS[settings.level])])
 
 
 class _AppLogger(UnixAppLogger):

@@ -16,7 +16,7 @@ from hypercache.errors import ConfigurationError
 if TYPE_CHECKING:
     from pathlib import Path
 
-_OWN_NAMES: Final = frozenset(("identity", "lock", "raft", "stores", "queue", "storage"))
+_OWN_NAMES: Final = frozenset(("identity", "lock", "raft", "stores", "queue", "storage", "workers"))
 """The names, without their suffixes, of the entries that a role creates in its data directory."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 from twisted.logger import Logger
 
 from hypercache.config import EncodingSettings, Settings
@@ -79,6 +79,15 @@ def apply_settings(before: Settings, after: Settings, clients: ClientFactory | N
     _log.info("settings reloaded; changed: {applied}", applied=", ".join(applied) or "nothing")
     if postponed:
         _log.warn("{postponed}: a restart is required", postponed=", ".join(postponed))
+
+
+def reloaded(settings: Settings, before: Settings, after: Settings) -> Settings:
+    """Return ``settings`` with those changes between two readings that take effect without a restart."""
+    for name, value in _differing(before, after):
+        if name in LIMITS or name in PARAMETERS:
+            section, _, key = name.partition(".")
+            settings = replace(settings, **{section: replace(getattr(settings, section), **{key: value})})
+    return settings
 
 
 def _differing(before: Settings, after: Settings) -> Iterator[tuple[str, Any]]:

@@ -35,6 +35,7 @@ from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.roles.settings.exposure import check_exposure
 from hypercache.roles.wiring.client_port import event_classes, stores_by_number
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.roles.workers.assignment import check_workers
 from hypercache.storage_tier.backends.registry import backend_named
 from hypercache.store import built_in_policies, policy_named
 
@@ -110,6 +111,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
             yield partial(choose, "loading.loader", settings.loading.loader, plugins.loaders)
     elif role == "proxy":
         yield partial(ReadPolicies, settings.proxy.read_from, settings.proxy.read_from_stores)
+        yield partial(check_workers, settings)
     else:
         yield partial(backend_named, settings, plugins.backends, reactor)
 

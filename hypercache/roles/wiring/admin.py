@@ -7,7 +7,7 @@ import platform
 import time
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.admin.cluster_report import ClusterReport
 from hypercache.admin.dashboard.access import Logins
@@ -32,11 +32,24 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.admin.dashboard.events import EventLog
+    from hypercache.net.metrics import MessageMetrics
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
 
 _REPORTED_SECTIONS = ("clients", "stores", "raft", "quorum", "persistence", "lag", "slots", "memory", "expiry")
+
+
+class ProcessGroup(Protocol):
+    """Several processes with one admin port. Implemented by `hypercache.roles.workers.totals.WorkerTotals`."""
+
+    metrics: MessageMetrics
+
+    async def refresh(self) -> None:
+        """Fetch the statistics of the other processes."""
+
+    def stats(self, own: dict[str, Any]) -> dict[str, Any]:
+        """Return the statistics of the group, given those of this process, and update `metrics`."""
 
 
 class AdminWiring:
@@ -88,6 +101,10 @@ class AdminWiring:
             dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
             not_ready_reason=not_ready_reason,
         )
+
+    def cover(self, group: ProcessGroup) -> None:
+        """Make `/stats` and `/metrics` cover a group. The report for `/cluster` does not, because each process sends its own."""
+        self.resource.expose(Exposition(group.metrics, lambda: group.stats(self._stats())), group.refresh)
 
     def collect_report(self, done: Callable[[dict[str, Any] | None], None]) -> None:
         """Serve HYPERCACHE.REPORT (`hypercache.resp.contracts.ClusterReports`)."""

@@ -60,6 +60,10 @@ class Ports:
         self._open: dict[str, Any] = {}
         self._offer: Any = None  # listens for requests to release the default port for Redis Cluster clients
 
+    def use_endpoint(self, section: str, endpoint: Any) -> None:
+        """Make `listen` use an endpoint in place of the configured one."""
+        self._endpoints[section] = endpoint
+
     async def listen(self, section: str, factory: Any, *, is_optional: bool = False) -> None:
         """Open a port unless it is off. Raises ConfigurationError on failure."""
         endpoint = self._endpoints[section]

@@ -1,0 +1,142 @@
+"""A worker: a proxy that gets its settings and its clients from the supervisor."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from typing import TYPE_CHECKING, Any
+
+from twisted.logger import Logger
+
+from hypercache.config import Settings
+from hypercache.errors import CommandError, RequestError
+from hypercache.proxy.stores import ProxyMembers
+from hypercache.resp.commands.server.across_workers import extend_to_workers
+from hypercache.resp.replies import error
+from hypercache.resp.session import internal_session
+from hypercache.roles.ordered_services import Step
+from hypercache.roles.proxy import ProxyService
+from hypercache.roles.wiring.stats import resident_bytes
+from hypercache.roles.workers.assignment import Assignment, from_text, worker_settings
+from hypercache.roles.workers.channel import Channel
+from hypercache.roles.workers.connections import ReceivingPort, address_of, serve_socket
+from hypercache.roles.workers.others import Others, Redirects
+from hypercache.roles.workers.relay import parameter_pairs
+from hypercache.roles.workers.totals import SUMMED_SECTIONS
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Iterator
+
+    from twisted.application.service import Service
+
+    from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.net.resp_server.protocol import ClientFactory
+
+_log = Logger()
+
+
+class WorkerService(ProxyService):
+    """One worker. ``control`` and ``handover`` are its sockets to the supervisor. Raises ConfigurationError for bad settings."""
+
+    def __init__(self, assignment: Assignment, control: socket.socket, handover: socket.socket, reactor: IReactor) -> None:
+        topics: dict[str, Any] = {
+            "report": self.report,
+            "run": self._run,
+            "configure": lambda arguments: self._configure(parameter_pairs(arguments)),
+            "reload": lambda before, after: self.reload(from_text(before, Settings), from_text(after, Settings)),
+            "has_client": lambda client_id: self.clients.get(client_id) is not None,
+            "invalidate": self._invalidate,
+        }
+        self._channel = Channel(topics, reactor, self._lose_supervisor)
+        self._control = control
+        self._accepts = self.was_removed = False
+        super().__init__(worker_settings(assignment), reactor)
+        port = ReceivingPort(handover, address_of(*assignment.client_port), self._reactor)
+        self.ports.use_endpoint("resp", port)
+        self.clients.next_id = lambda: port.client_id
+        self.clients.server.trackers.remote = Redirects(
+            assignment.number, self.settings.proxy.workers, self._channel, self._reactor
+        )
+        self._represent_proxy(assignment)
+        self._configure(assignment.parameters)
+
+    def _make_clients(self) -> ClientFactory:
+        clients = super()._make_clients()
+        extend_to_workers(clients.table, Others(self._channel))
+        return clients
+
+    def _represent_proxy(self, assignment: Assignment) -> None:
+        """Show clients one server, whichever worker they reach."""
+        server, own = self.clients.server, {"workers": self.settings.proxy.workers, "worker": assignment.number}
+        server.process.run_id, server.process.started_ms = assignment.run_id, assignment.started_ms
+        server.stats.sections["server"] = lambda: {**self.process.server(), "process_id": assignment.pid}
+        server.stats.sections["proxy"] = lambda: {**own, **self.data_path.stats()}
+        assert isinstance(server.cluster.members, ProxyMembers)
+        server.cluster.members.proxy_id = assignment.proxy_id
+
+    def _services(self) -> Iterator[Service]:
+        yield Step("supervisor", lambda: serve_socket(self._control, lambda _: self._channel, self._reactor))
+        yield from super()._services()
+
+    def report(self) -> dict[str, Any]:
+        """Return the worker's condition and statistics."""
+        stats = self._stats()
+        return {
+            "has_started": not self.admin.waits_for,
+            "accepts": self._accepts and not self.admin.draining,
+            "not_ready": self.admin.not_ready(),
+            "linked": [link.node_id for link in self.cluster_port.links()],
+            "cpu_seconds": round(time.process_time(), 3),
+            "rss": resident_bytes(),
+            "paths": stats["paths"],
+            "stats": {name: stats[name] for name in SUMMED_SECTIONS} | {"messages": self.cluster_port.metrics.as_numbers()},
+        }
+
+    def _run(self, request: list[bytes]) -> bytes | None:
+        """Run a command that another worker has authorized."""
+        server, store = self.clients.server, self.keyspace.by_index(0)
+        entry = server.table.resolve(request)
+        assert entry is not None
+        assert store is not None
+        self.keyspace.advance(int(time.time() * 1000))
+        try:
+            return entry.function(internal_session(server, store, self.keyspace.now_ms), request)
+        except CommandError as refusal:
+            return error(refusal.line)
+
+    def _configure(self, pairs: list[tuple[str, str]]) -> None:
+        try:
+            self.clients.server.config.parameters.set_all(pairs)
+        except CommandError as refusal:
+            raise RequestError(refusal.line.removeprefix("ERR ")) from None
+
+    def _invalidate(self, messages: dict[int, list[list[bytes] | None]]) -> list[int]:
+        """Deliver redirected invalidations, and return the ids of the targets that have disconnected."""
+        gone = []
+        for client_id, invalidations in messages.items():
+            client = self.clients.get(client_id)
+            if client is None or client.session.closing:
+                gone.append(client_id)
+            else:
+                self.clients.server.trackers.deliver_redirected(client.session, invalidations)
+        return gone
+
+    def _log_ready(self) -> None:
+        # Scripts wait for the supervisor's line, so this one must not look like it.
+        self._accepts = True
+        _log.info("accepting clients")
+
+    def _lose_supervisor(self) -> None:
+        if not self.admin.draining:
+            self.on_removed()
+
+    def _request_stop(self) -> None:
+        self.was_removed = True
+        super()._request_stop()
+
+    def _has_stopped(self, _: None) -> None:
+        if self.was_removed:
+            # The next process then joins as a new member.
+            shutil.rmtree(self.settings.node.data_dir, ignore_errors=True)
+        super()._has_stopped(_)
