@@ -13,7 +13,8 @@ import psutil
 import pytest
 import redis
 
-from tests.conftest import PATIENCE_SECONDS, wait_until
+from hypercache.cli.dev.cluster import LocalCluster
+from tests.conftest import PATIENCE_SECONDS, free_port, wait_until
 
 pytestmark = pytest.mark.trial
 
@@ -53,6 +54,23 @@ def test_secure_cluster_of_all_roles_serves_survives_a_kill_and_stops_cleanly():
         assert process.wait(PATIENCE_SECONDS) == 0
     assert not any(is_alive(each["pid"]) for each in cluster["members"])
     assert not Path(cluster["directory"]).exists()
+
+
+def test_workers_imply_a_proxy_and_stop_with_the_command():
+    with dev("--nodes", 1, "--workers", 2, "--tls") as (_, cluster):
+        assert [each["role"] for each in cluster["members"]] == ["node", "proxy"]
+        clients = [client(cluster, 1) for _ in range(2)]
+        assert [each.incr("k") for each in clients] == [1, 2]
+        assert clients[0].info("proxy")["workers"] == 2
+        workers = psutil.Process(cluster["members"][1]["pid"]).children()
+    assert [is_alive(each.pid) for each in workers] == [False, False]
+
+
+def test_no_member_gets_the_cluster_port_of_a_worker(tmp_path):
+    members = LocalCluster(tmp_path, {"node": 1, "proxy": 2, "storage": 1}, free_port(), ["proxy.workers=3"], tls=False).members
+    ports = [port for each in members for port in each.ports.values()]
+    ports += [each.ports["cluster"] + number for each in members if each.role == "proxy" for number in (1, 2, 3)]
+    assert len(set(ports)) == len(ports)
 
 
 def test_directory_keeps_the_cluster_across_runs(tmp_path):

@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.config import load_settings
@@ -29,6 +29,7 @@ _SECTIONS: Final = {"node": tuple(_OFFSETS), "proxy": ("resp", "cluster", "admin
 _CLUSTER_ID: Final = 1
 _FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200}
 _HIGHEST_PORT: Final = 65535
+_PORT_ATTEMPTS_COUNT: Final = 20
 _STOP_SECONDS: Final = 15.0
 _SET_PARENT_DEATH_SIGNAL: Final = 1
 _TWIST: Final = (sys.executable, "-m", "twisted", "--log-format=text", "hypercache")
@@ -104,13 +105,14 @@ class LocalCluster:
     Args:
         counts: the number of processes by role.
         port: the first client port. A port that is in use is replaced by a free one, and 0 means free ports only.
-        overrides: settings for all members, as ``section.key=value``.
+        overrides: settings for all members, as ``section.key=value``. With ``proxy.workers``, each proxy gets ports for them.
     """
 
     def __init__(self, directory: Path, counts: dict[str, int], port: int, overrides: Sequence[str], *, tls: bool) -> None:
         self.ca = directory / "certs" / "ca.pem" if tls else None
         roles = [(role, number) for role, count in counts.items() for number in range(1, count + 1)]
-        ports = _choose_ports(port, [_SECTIONS[role] for role, _ in roles])
+        settings = load_settings(overrides=overrides)
+        ports = _choose_ports(port, [role for role, _ in roles], settings.proxy.workers)
         self.members = [Member(role, number, directory, each) for (role, number), each in zip(roles, ports, strict=True)]
         # No node needs to wait for the others when all stop together.
         common = ["replication.last_copy_wait=0", *(["persistence.mode=storage"] if counts["storage"] else [])]
@@ -124,7 +126,7 @@ class LocalCluster:
             self._secure(self.ca)
         for member in self.members:
             member.arguments += [f"--set={each}" for each in overrides]
-            if load_settings(overrides=overrides).log.level != "debug":
+            if settings.log.level != "debug":
                 # `is_ready` reads the log.
                 member.arguments.append("--set=log.level=info")
 
@@ -166,19 +168,34 @@ class LocalCluster:
             member.arguments += [f"--set=cluster.id={_CLUSTER_ID}", "--set=security.auth=mtls"]
 
 
-def _choose_ports(first: int, members: Sequence[Sequence[str]]) -> list[dict[str, int]]:
-    """Return a port for each section of each member. All stay bound until the end, so that none is chosen twice."""
-    probes: list[socket.socket] = []
+def _choose_ports(first: int, roles: Sequence[str], workers: int) -> list[dict[str, int]]:
+    """Return a port for each section of each member. All stay bound until the end, so that none is chosen twice.
 
-    def reserve(wanted: int) -> int:
-        with suppress(OSError):
-            probes.append(socket.create_server((HOST, wanted if wanted <= _HIGHEST_PORT else 0)))
-            return int(probes[-1].getsockname()[1])
-        probes.append(socket.create_server((HOST, 0)))
-        return int(probes[-1].getsockname()[1])
+    The ``workers`` ports after a proxy's cluster port are free too. Raises ConfigurationError if there is no such range.
+    """
+    with ExitStack() as probes:
 
-    try:
-        return [{each: reserve(first and first + i + _OFFSETS[each]) for each in sections} for i, sections in enumerate(members)]
-    finally:
-        for probe in probes:
-            probe.close()
+        def bind(wanted: int) -> int:
+            if wanted > _HIGHEST_PORT:
+                raise OSError(f"there is no port {wanted}")
+            return int(probes.enter_context(socket.create_server((HOST, wanted))).getsockname()[1])
+
+        def reserve(wanted: int, further: int) -> int:
+            for candidate in (wanted, *[0] * _PORT_ATTEMPTS_COUNT):
+                with suppress(OSError):
+                    port = bind(candidate)
+                    for each in range(port + 1, port + further + 1):
+                        bind(each)
+                    return port
+            raise ConfigurationError(f"found no {further + 1} consecutive free ports on {HOST}")
+
+        def ports_of(i: int, role: str) -> dict[str, int]:
+            further = {"cluster": workers if role == "proxy" else 0}
+            # The cluster ports of later members follow those of the workers.
+            shifted = {"cluster": workers * roles[:i].count("proxy")}
+            return {
+                each: reserve(first and first + i + _OFFSETS[each] + shifted.get(each, 0), further.get(each, 0))
+                for each in _SECTIONS[role]
+            }
+
+        return [ports_of(i, role) for i, role in enumerate(roles)]

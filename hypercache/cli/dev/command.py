@@ -21,6 +21,7 @@ from hypercache.cli.paths import HomePath
 from hypercache.cli.status import print_table
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError, TransferError
+from hypercache.limits import WORKERS_MAX_COUNT
 from hypercache.transfer.connection import Connection, Server
 
 _POLL_SECONDS: Final = 0.1
@@ -33,6 +34,7 @@ _COLUMNS: Final = {"resp": "clients", "resp_cluster": "cluster clients", "cluste
 @click.command()
 @click.option("--nodes", type=click.IntRange(1, 20), default=3, show_default=True, help="Number of cache nodes.")
 @click.option("--proxies", type=_COUNT, default=0, is_flag=False, flag_value=1, help="Add this many proxies, or one.")
+@click.option("--workers", type=click.IntRange(1, WORKERS_MAX_COUNT), help="Workers per proxy; implies --proxies.")
 @click.option("--storage", type=_COUNT, default=0, is_flag=False, flag_value=1, help="Add this many storage nodes, or one.")
 @click.option("--tls", is_flag=True, help="Use TLS for clients and mutual TLS between nodes, with new certificates.")
 @click.option("--load", is_flag=True, help="Send demo traffic.")
@@ -48,6 +50,8 @@ def dev(tls: bool, load: bool, port: int, directory: Path | None, overrides: tup
     """
     stopping = threading.Event()
     roles = {"node": counts["nodes"], "proxy": counts["proxies"], "storage": counts["storage"]}
+    if counts["workers"]:
+        roles["proxy"], overrides = roles["proxy"] or 1, (*overrides, f"proxy.workers={counts['workers']}")
     try:
         load_settings(overrides=overrides)
         with ExitStack() as stack:
