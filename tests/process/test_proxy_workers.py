@@ -19,7 +19,6 @@ import redis
 from click.testing import CliRunner
 
 from hypercache.cli import main
-from hypercache.limits import WORKER_HUNG_SECONDS
 from hypercache.resp.replies import bulks
 from tests.certificates import TestAuthority
 from tests.conftest import PATIENCE_SECONDS, ProxyProcess, free_port, wait_until
@@ -336,7 +335,7 @@ def test_a_frozen_worker_gets_no_clients_and_is_replaced(node, start):
     assert str(one.ask("CLIENT", "LIST")) == "ERR worker 2: it does not respond"
     wait_until(lambda: not proxy.workers()["2"]["ready"])
     assert [proxy.connect().info("proxy")["worker"] for _ in range(2)] == ["1", "1"]
-    wait_until(lambda: is_gone(pid), 2 * WORKER_HUNG_SECONDS)
+    wait_until(lambda: is_gone(pid))
     proxy.pair()
 
 

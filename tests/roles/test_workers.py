@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -15,7 +16,12 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.config import load_settings, read_settings
 from hypercache.errors import BusyError, DeadlineError, LinkLostError
-from hypercache.limits import WORKER_ACCEPT_RETRY_SECONDS, WORKER_INVALIDATIONS_MAX_BYTES, WORKER_REQUEST_SECONDS
+from hypercache.limits import (
+    WORKER_ACCEPT_RETRY_SECONDS,
+    WORKER_HUNG_SECONDS,
+    WORKER_INVALIDATIONS_MAX_BYTES,
+    WORKER_REQUEST_SECONDS,
+)
 from hypercache.net.metrics import MessageMetrics
 from hypercache.plugin_loader import load_plugins
 from hypercache.resp.commands.server.summed_info import has_sums, summed_info
@@ -26,6 +32,7 @@ from hypercache.roles.workers.assignment import Assignment, as_text, from_text, 
 from hypercache.roles.workers.channel import Channel
 from hypercache.roles.workers.connections import Dispatcher, worker_of
 from hypercache.roles.workers.others import Redirects
+from hypercache.roles.workers.process import WorkerProcess
 from hypercache.roles.workers.totals import add
 from hypercache.tap import Options
 from hypercache.wire.messages import Heartbeat
@@ -148,6 +155,24 @@ def test_invalidations_for_a_slow_worker_collapse_into_one_for_all_keys():
     tracking.lose_target.assert_not_called()
     responses[1].callback([66])
     tracking.lose_target.assert_called_once()
+
+
+# Supervision
+
+
+def test_a_worker_is_killed_when_it_has_been_silent_for_the_limit(tmp_path):
+    clock = Clock()
+    worker = WorkerProcess(1, assignment, tmp_path, clock)
+    worker.report, worker.reports_often = {"accepts": True}, False
+    worker._child = child = Mock()
+    worker.channel = Channel({}, clock, Mock())
+    worker.channel.makeConnection(StringTransport())
+    ensureDeferred(worker._watch(worker.channel))
+    clock.pump([1] * int(WORKER_HUNG_SECONDS - WORKER_REQUEST_SECONDS))
+    assert not worker.is_responsive
+    child.signalProcess.assert_not_called()
+    clock.advance(WORKER_REQUEST_SECONDS)
+    child.signalProcess.assert_called_once_with(signal.SIGKILL)
 
 
 # Sums

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import IReadDescriptor
 from twisted.logger import Logger
 from zope.interface import implementer
@@ -172,7 +171,7 @@ class ReceivingPort:
         """Return the address of the proxy's client port."""
         return self._address
 
-    def doRead(self) -> ConnectionDone | None:
+    def doRead(self) -> None:
         """Serve a batch of connections."""
         for _ in range(_BATCH_COUNT):
             try:
@@ -180,7 +179,9 @@ class ReceivingPort:
             except BlockingIOError:
                 break
             if not data:
-                return ConnectionDone()
+                # The supervisor has exited.
+                self.reactor.removeReader(self)
+                break
             if not descriptors:
                 self._failures.warn("a client was closed: too many files are open")
                 continue
@@ -192,7 +193,6 @@ class ReceivingPort:
                 connection.close()
             except Exception:  # noqa: BLE001 - one connection's error must not close the port
                 _log.failure("a connection failed")
-        return None
 
     def fileno(self) -> int:
         """Return the descriptor over which connections arrive."""

@@ -147,19 +147,22 @@ class WorkerProcess:
         ensureDeferred(self._watch(channel))
 
     async def _watch(self, channel: Channel) -> None:
-        """Request reports, and kill the process if it hangs. Timeouts are counted, so that a stall of the supervisor is one."""
+        """Request reports, and kill the process if it hangs. A stall of the supervisor counts as only one timeout."""
         while channel is self.channel and self._stopped is None:
             try:
                 await self.refresh()
             except LinkLostError:
                 return
             except RequestError:
-                self._silent_seconds += WORKER_REQUEST_SECONDS
+                self._silent_seconds += WORKER_REQUEST_SECONDS + self._report_interval()
                 if self._silent_seconds >= WORKER_HUNG_SECONDS:
                     self._kill(f"it has not responded for {WORKER_HUNG_SECONDS:g} s")
                     return
-            is_starting = self.reports_often or not self.report.get("accepts")
-            await deferLater(self._reactor, WORKER_START_POLL_SECONDS if is_starting else WORKER_REPORT_SECONDS)
+            await deferLater(self._reactor, self._report_interval())
+
+    def _report_interval(self) -> float:
+        is_starting = self.reports_often or not self.report.get("accepts")
+        return WORKER_START_POLL_SECONDS if is_starting else WORKER_REPORT_SECONDS
 
     def _kill(self, reason: str) -> None:
         _log.error("killing worker {number}: {reason}", number=self.number, reason=reason)
