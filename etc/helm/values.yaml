@@ -31,6 +31,18 @@ storage:
   # Empty: the default storage class.
   className: ""
 
+# Proxies in front of the nodes, at the service RELEASE-proxy. They require Kubernetes 1.28.
+proxy:
+  replicas: 0
+  # The processes per pod that serve clients, at most 64. 0: the proxy is one process.
+  workers: 2
+  # Applied after `settings`.
+  settings: {}
+  # A core per worker. Each worker has a near cache of its own.
+  resources:
+    requests: {cpu: "2", memory: 1Gi}
+    limits: {memory: 1Gi}
+
 zones:
   # Spreads pods, replicas and voters over availability zones, and not only over hosts. Requires Kubernetes 1.35.
   enabled: false

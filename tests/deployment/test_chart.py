@@ -13,6 +13,7 @@ import yaml
 
 from tests.conftest import free_port, program, wait_until
 from tests.deployment.test_manifests import HOSTS, containers, localized, passes, pod_commands
+from tests.deployment.test_monitoring import get
 from tools.kubernetes_manifest import CHART, MANIFEST, find, generated
 
 pytestmark = pytest.mark.ecosystem
@@ -24,6 +25,7 @@ ALL_OPTIONS = [
     "--set=nodeSelector.pool=cache,tolerations[0].operator=Exists",
 ]
 S3 = "--set=backup.enabled=true,backup.s3.url=s3://bucket/nightly/,backup.s3.existingSecret=aws"
+PROXIES = "--set=proxy.replicas=2,proxy.workers=3"
 ZONES = ["--set=zones.enabled=true", "--kube-version=1.35.0"]
 SERVICE_MONITORS = """
 apiVersion: apiextensions.k8s.io/v1
@@ -57,6 +59,11 @@ def output(*arguments, **options):
 
 def rendered(*options):
     return {each["kind"]: each for each in yaml.safe_load_all(output("helm", "template", "cache", CHART, *options))}
+
+
+def rendered_by_name(*options):
+    objects = yaml.safe_load_all(output("helm", "template", "cache", CHART, *options))
+    return {(each["kind"], each["metadata"]["name"]): each["spec"] for each in objects}
 
 
 def make_certificate(folder, hosts):
@@ -101,7 +108,7 @@ def test_the_manifest_is_generated_from_the_chart():
     assert MANIFEST.read_text() == generated(tool("helm")), "run make manifest"
 
 
-@pytest.mark.parametrize("options", [[], ALL_OPTIONS + ZONES], ids=["defaults", "all options"])
+@pytest.mark.parametrize("options", [[], [*ALL_OPTIONS, *ZONES, PROXIES]], ids=["defaults", "all options"])
 def test_the_chart_passes_helm_lint(options):
     assert "0 chart(s) failed" in output("helm", "lint", "--strict", CHART, *options)
 
@@ -115,6 +122,7 @@ def test_the_chart_passes_helm_lint(options):
         ("replicas=6", "bootstrapExpect must"),
         ("zones.enabled=true", "requires Kubernetes 1.35"),
         ("settings.memory.maxmemory=1gb", "settings.memory must be one value"),
+        ("proxy.replicas=1,proxy.workers=65", "proxy.workers must"),
     ],
 )
 def test_values_that_cannot_work_are_refused(value, cause):
@@ -126,6 +134,20 @@ def test_values_that_cannot_work_are_refused(value, cause):
 def test_an_empty_list_of_peers_admits_nobody():
     policy = rendered("--set=networkPolicy.enabled=true", "--set-json=networkPolicy.clients=[]")["NetworkPolicy"]["spec"]
     assert [rule["from"] for rule in policy["ingress"]] == [[{"podSelector": policy["podSelector"]}]]
+
+
+def test_proxies_require_the_label_with_the_index_of_a_pod():
+    assert "requires Kubernetes 1.28" in run("helm", "template", "cache", CHART, "--kube-version=1.27.0", PROXIES).stderr
+
+
+def test_network_policies_let_nodes_and_all_workers_reach_each_other():
+    objects = rendered_by_name(PROXIES, "--set=networkPolicy.enabled=true", "--set-json=networkPolicy.clients=[]")
+    nodes, proxies = ({"podSelector": objects["StatefulSet", name]["selector"]} for name in ("cache", "cache-proxy"))
+    assert nodes != proxies
+    assert {"from": [proxies], "ports": [{"port": 7379}]} in objects["NetworkPolicy", "cache"]["ingress"]
+    assert objects["NetworkPolicy", "cache-proxy"]["ingress"] == [
+        {"from": [nodes, proxies], "ports": [{"port": 7379, "endPort": 7382}]}
+    ]
 
 
 def test_a_backup_to_s3_needs_no_claim():
@@ -151,6 +173,9 @@ def test_an_api_server_accepts_the_manifest_and_the_chart(kubeconfig):
     assert {each["metadata"]["name"]: each["spec"]["replicas"] for each in sets} == {"cache": 7, "hypercache": 3, "zoned": 3}
     constraints = [constraint for each in sets for constraint in each["spec"]["template"]["spec"]["topologySpreadConstraints"]]
     assert [each["nodeTaintsPolicy"] for each in constraints] == ["Honor"] * 4
+    output("helm", "upgrade", "cache", CHART, *ALL_OPTIONS, PROXIES, kubeconfig=kubeconfig)
+    kubectl("apply", "-f", "-", given=output("helm", "template", "single", CHART, *ALL_OPTIONS, PROXIES, "--set=proxy.workers=0"))
+    assert json.loads(kubectl("get", "statefulset", "cache-proxy", "-o", "json"))["spec"]["replicas"] == 2
 
 
 def test_pods_with_tls_form_a_cluster_and_the_cron_job_backs_it_up(tmp_path):
@@ -171,3 +196,23 @@ def test_pods_with_tls_form_a_cluster_and_the_cron_job_backs_it_up(tmp_path):
     *kept, new = sorted(volume.iterdir())
     assert [each.name for each in kept] == ["cache-2-20200101T000000Z.backup", "cache-20200102T000000Z.backup"]
     assert new.stat().st_size > 0
+
+
+def test_a_proxy_pod_serves_with_workers_and_returns_as_the_same_members(tmp_path):
+    objects = rendered_by_name(*ALL_OPTIONS, "--set=replicas=1,bootstrapExpect=1,proxy.replicas=1")
+    (node,), (proxy,) = (objects["StatefulSet", name]["template"]["spec"]["containers"] for name in ("cache", "cache-proxy"))
+    proxy["args"] = [each.replace("$(INDEX)", "0").replace("cache-nodes.$(NAMESPACE).svc", HOSTS[0]) for each in proxy["args"]]
+    make_certificate(tmp_path / "secrets", HOSTS)
+
+    def check_proxy():
+        wait_until(lambda: passes(HOSTS[1], "/health/ready"), what="the proxy's readiness")
+        client = redis.Redis(HOSTS[1], password="sesame", ssl=True, ssl_ca_certs=str(tmp_path / "secrets" / "ca.crt"))
+        assert client.set("k", "v")
+        assert client.info("proxy")["workers"] == 2
+        return {each["id"] for each in json.loads(get(f"{HOSTS[0]}:8379", "/status"))["members"]}
+
+    with containers(tmp_path, [pod_commands(node, "cache-nodes")[0], pod_commands(proxy, "cache-proxies")[1]]) as lose_volume:
+        members = check_proxy()
+        assert len(members) == 4
+        lose_volume(HOSTS[1])
+        assert check_proxy() == members

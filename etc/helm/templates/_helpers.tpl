@@ -3,11 +3,15 @@
 {app.kubernetes.io/name: {{ quote .Release.Name }}}
 {{- end }}
 
+{{- define "hypercache.proxySelector" -}}
+{app.kubernetes.io/name: {{ printf "%s-proxy" .Release.Name | quote }}}
+{{- end }}
+
 {{- define "hypercache.secret" -}}
 {{ .Values.existingSecret | default .Release.Name | quote }}
 {{- end }}
 
-{{/* The fields that the pods of nodes and of backups share. */}}
+{{/* The fields that the pods of nodes, proxies and backups share. */}}
 {{- define "hypercache.pod" -}}
 enableServiceLinks: false
 automountServiceAccountToken: false
@@ -29,4 +33,78 @@ securityContext:
   readOnlyRootFilesystem: true
   allowPrivilegeEscalation: false
   capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The arguments for authentication and TLS, which nodes and proxies share. */}}
+{{- define "hypercache.security" -}}
+- --set=resp.password_file=/run/secrets/hypercache/password
+- --set=security.auth=hmac
+- --set=security.key_file=/run/secrets/hypercache/keys
+# Allows the admin port without client certificates, which probes cannot present.
+- --set=security.insecure=true
+{{- if .Values.tls.existingSecret }}
+{{- range list "resp_tls" "cluster_tls" }}
+- --set={{ . }}.certificate=/run/secrets/tls/tls.crt
+- --set={{ . }}.key=/run/secrets/tls/tls.key
+- --set={{ . }}.ca=/run/secrets/tls/ca.crt
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The arguments for a map of settings. */}}
+{{- define "hypercache.settings" -}}
+{{- range $name, $value := . }}
+{{- if kindIs "map" $value }}
+{{- fail (printf "settings.%s must be one value: write the names of settings with a dot, as in memory.maxmemory" $name) }}
+{{- end }}
+- {{ printf "--set=%s=%s" $name (ternary (toString $value) (toJson $value) (kindIs "string" $value)) | quote }}
+{{- end }}
+{{- end }}
+
+{{- define "hypercache.portsAndProbes" -}}
+ports:
+  - {name: resp, containerPort: 6379}
+  - {name: cluster, containerPort: 7379}
+  - {name: admin, containerPort: 8379}
+startupProbe:
+  httpGet: {path: /health/live, port: admin}
+  periodSeconds: 2
+  failureThreshold: 60
+livenessProbe:
+  httpGet: {path: /health/live, port: admin}
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: /health/ready, port: admin}
+  periodSeconds: 2
+{{- end }}
+
+{{- define "hypercache.mounts" -}}
+volumeMounts:
+  - {name: data, mountPath: /data}
+  - {name: secrets, mountPath: /run/secrets/hypercache, readOnly: true}
+  {{- if .Values.tls.existingSecret }}
+  - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
+  {{- end }}
+{{- end }}
+
+{{- define "hypercache.secretVolumes" -}}
+- name: secrets
+  secret: {secretName: {{ include "hypercache.secret" . }}, defaultMode: 0440}
+{{- if .Values.tls.existingSecret }}
+- name: tls
+  secret: {secretName: {{ quote .Values.tls.existingSecret }}, defaultMode: 0440}
+{{- end }}
+{{- end }}
+
+{{/* The rules for clients and monitoring. A rule with an empty `from` would admit everyone. */}}
+{{- define "hypercache.outsideIngress" -}}
+{{- with .Values.networkPolicy.clients }}
+- from: {{- toYaml . | nindent 4 }}
+  ports: [{port: 6379}]
+{{- end }}
+{{- with .Values.networkPolicy.monitoring }}
+- from: {{- toYaml . | nindent 4 }}
+  ports: [{port: 8379}]
+{{- end }}
 {{- end }}

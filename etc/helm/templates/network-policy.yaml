@@ -12,19 +12,17 @@ spec:
         - podSelector:
             matchLabels: {{ include "hypercache.selector" . }}
       ports: [{port: 6379}, {port: 7379}, {port: 8379}]
+    {{- if .Values.proxy.replicas }}
+    - from:
+        - podSelector:
+            matchLabels: {{ include "hypercache.proxySelector" . }}
+      ports: [{port: 7379}]
+    {{- end }}
     {{- if .Values.backup.enabled }}
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-backup}
       ports: [{port: 6379}]
     {{- end }}
-    {{- /* A rule with an empty `from` would admit everyone. */}}
-    {{- with .Values.networkPolicy.clients }}
-    - from: {{- toYaml . | nindent 8 }}
-      ports: [{port: 6379}]
-    {{- end }}
-    {{- with .Values.networkPolicy.monitoring }}
-    - from: {{- toYaml . | nindent 8 }}
-      ports: [{port: 8379}]
-    {{- end }}
+    {{- include "hypercache.outsideIngress" . | trim | nindent 4 }}
 {{- end }}

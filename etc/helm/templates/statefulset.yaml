@@ -1,5 +1,4 @@
 {{- $nodes := printf "%s-nodes.$(NAMESPACE).svc" .Release.Name }}
-{{- $tls := .Values.tls.existingSecret }}
 {{- if .Release.IsInstall }}
 {{- if or (gt (int .Values.bootstrapExpect) (int .Values.replicas)) (le (mul 2 .Values.bootstrapExpect) (int .Values.replicas)) }}
 {{- fail "bootstrapExpect must be more than half of replicas, and at most replicas" }}
@@ -52,58 +51,18 @@ spec:
             - --admin=0.0.0.0:8379
             - --set=resp.advertise=$(POD).{{ $nodes }}
             - --set=cluster.bootstrap_expect={{ .Values.bootstrapExpect }}
-            - --set=resp.password_file=/run/secrets/hypercache/password
-            - --set=security.auth=hmac
-            - --set=security.key_file=/run/secrets/hypercache/keys
-            # Allows the admin port without client certificates, which probes cannot present.
-            - --set=security.insecure=true
-            {{- if $tls }}
-            {{- range list "resp_tls" "cluster_tls" }}
-            - --set={{ . }}.certificate=/run/secrets/tls/tls.crt
-            - --set={{ . }}.key=/run/secrets/tls/tls.key
-            - --set={{ . }}.ca=/run/secrets/tls/ca.crt
-            {{- end }}
-            {{- end }}
-            {{- range $name, $value := .Values.settings }}
-            {{- if kindIs "map" $value }}
-            {{- fail (printf "settings.%s must be one value: write the names of settings with a dot, as in memory.maxmemory" $name) }}
-            {{- end }}
-            - {{ printf "--set=%s=%s" $name (ternary (toString $value) (toJson $value) (kindIs "string" $value)) | quote }}
-            {{- end }}
+            {{- include "hypercache.security" . | nindent 12 }}
+            {{- include "hypercache.settings" .Values.settings | trim | nindent 12 }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             {{- $zone := ternary "metadata.labels['topology.kubernetes.io/zone']" "spec.nodeName" .Values.zones.enabled }}
             - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: {{ quote $zone }}}}}
-          ports:
-            - {name: resp, containerPort: 6379}
-            - {name: cluster, containerPort: 7379}
-            - {name: admin, containerPort: 8379}
-          startupProbe:
-            httpGet: {path: /health/live, port: admin}
-            periodSeconds: 2
-            failureThreshold: 60
-          livenessProbe:
-            httpGet: {path: /health/live, port: admin}
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /health/ready, port: admin}
-            periodSeconds: 2
+          {{- include "hypercache.portsAndProbes" . | nindent 10 }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: secrets, mountPath: /run/secrets/hypercache, readOnly: true}
-            {{- if $tls }}
-            - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
-            {{- end }}
+          {{- include "hypercache.mounts" . | nindent 10 }}
       volumes:
-        - name: secrets
-          secret: {secretName: {{ include "hypercache.secret" . }}, defaultMode: 0440}
-        {{- if $tls }}
-        - name: tls
-          secret: {secretName: {{ quote $tls }}, defaultMode: 0440}
-        {{- end }}
+        {{- include "hypercache.secretVolumes" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
