@@ -34,6 +34,7 @@ NAMES = (
     "cluster_clients",
     "rebalance",
     "proxy",
+    "workers",
     "client",
 )
 
@@ -43,7 +44,7 @@ NAMES = (
 @click.option(
     "--rounds",
     type=click.IntRange(1),
-    help="Rounds per median.  [default: 5; deployments, safe_writes, transfer 3; eviction 15; --quick 1]",
+    help="Rounds per median.  [default: 5; deployments, safe_writes, transfer, workers 3; eviction 15; --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
