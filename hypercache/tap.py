@@ -120,7 +120,7 @@ def makeService(options: Options) -> IService:
         raise SystemExit("\n".join(f"hypercache: {problem}" for problem in errors))
     for remark in reading.remarks:
         _log.warn("{remark}", remark=remark)
-    role: Any = _role(name, reading.settings)
+    role: Any = _role(name, has_workers=reading.settings.proxy.workers > 0)
 
     def read() -> Settings:
         reading = given.read()
@@ -145,13 +145,13 @@ def makeService(options: Options) -> IService:
         raise SystemExit(f"hypercache: {reading.placed(str(error))}") from None
 
 
-def _role(name: str, settings: Settings) -> Callable[[Settings, Any], Role]:
+def _role(name: str, *, has_workers: bool = False) -> Callable[[Settings, Any], Role]:
     """Return the service class of a role, without importing the other roles."""
     if name == "storage":
         from hypercache.roles.storage import StorageService
 
         return StorageService
-    if name == "proxy" and settings.proxy.workers:
+    if name == "proxy" and has_workers:
         from hypercache.roles.workers.supervisor import SupervisorService
 
         return SupervisorService
