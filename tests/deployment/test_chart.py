@@ -201,7 +201,10 @@ def test_pods_with_tls_form_a_cluster_and_the_cron_job_backs_it_up(tmp_path):
 def test_a_proxy_pod_serves_with_workers_and_returns_as_the_same_members(tmp_path):
     objects = rendered_by_name(*ALL_OPTIONS, "--set=replicas=1,bootstrapExpect=1,proxy.replicas=1")
     (node,), (proxy,) = (objects["StatefulSet", name]["template"]["spec"]["containers"] for name in ("cache", "cache-proxy"))
-    proxy["args"] = [each.replace("$(INDEX)", "0").replace("cache-nodes.$(NAMESPACE).svc", HOSTS[0]) for each in proxy["args"]]
+    for pod in (node, proxy):
+        pod["args"] = [
+            each.replace("$(INDEX)", "0").replace("=cache-nodes.$(NAMESPACE).svc", f"={HOSTS[0]}") for each in pod["args"]
+        ]
     make_certificate(tmp_path / "secrets", HOSTS)
 
     def check_proxy():
