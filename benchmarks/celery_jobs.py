@@ -22,13 +22,13 @@ def main(port: int, seconds: float) -> None:
 
     with start_worker(app, pool="solo", perform_ping_check=False):
         print(flush=True)
-        count, start = 0, time.perf_counter()
-        while not count or time.perf_counter() - start < seconds:
-            jobs = [add.delay(number, 1) for number in range(_BATCH_COUNT)]
-            if [job.get(timeout=_RESULT_SECONDS) for job in jobs][-1] != _BATCH_COUNT:
+        # No result is freed: its finalizer unsubscribes, which deadlocks if the collector runs it inside redis-py's Pub/Sub lock.
+        jobs, start = [], time.perf_counter()
+        while not jobs or time.perf_counter() - start < seconds:
+            jobs += [add.delay(number, 1) for number in range(_BATCH_COUNT)]
+            if [job.get(timeout=_RESULT_SECONDS) for job in jobs[-_BATCH_COUNT:]][-1] != _BATCH_COUNT:
                 sys.exit("a job has a wrong result")
-            count += _BATCH_COUNT
-        print(count, time.perf_counter() - start, flush=True)
+        print(len(jobs), time.perf_counter() - start, flush=True)
 
 
 if __name__ == "__main__":
