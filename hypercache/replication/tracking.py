@@ -8,6 +8,7 @@ from hypercache.changes.dispatcher import Sink
 from hypercache.resp.pubsub.channels import PREFIX
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
+from hypercache.wire import NodeType
 from hypercache.wire.messages import Publish
 
 if TYPE_CHECKING:
@@ -91,8 +92,11 @@ class TrackingSink(Sink):
         self._trackers.writer = writer
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Invalidate everything after a flush."""
+        """Invalidate everything after a flush. Other nodes get the flush itself, and proxies a list without keys."""
         self._trackers.forget(everybody=True)
+        for link, prefixes in self._prefixes.items():
+            if link.usable and link.greeting is not None and link.greeting.node_type == NodeType.PROXY:
+                link.send(Publish(PREFIX, next(iter(prefixes)), bulks([])))
 
     def on_iteration_end(self) -> None:
         """Send the collected keys to the other nodes."""

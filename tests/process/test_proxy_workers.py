@@ -231,10 +231,11 @@ def test_invalidations_are_redirected_to_another_worker(shared, protocol, mode):
     assert reader.ask("CLIENT", "TRACKING", "off") == b"OK"
 
 
-def test_a_flush_is_redirected_to_another_worker(shared):
+@pytest.mark.parametrize("mode", [(), ("BCAST",)], ids=["default", "broadcast"])
+def test_a_flush_is_redirected_to_another_worker(shared, mode):
     reader, target = shared.pair()
     target.ask("HELLO", 3)
-    assert reader.ask("CLIENT", "TRACKING", "on", "REDIRECT", target.ask("CLIENT", "ID")) == b"OK"
+    assert reader.ask("CLIENT", "TRACKING", "on", "REDIRECT", target.ask("CLIENT", "ID"), *mode) == b"OK"
     reader.ask("GET", "flushed")
     assert shared.connect().ask("FLUSHALL") == b"OK"
     assert target.read() == [b"invalidate", None]

@@ -26,6 +26,7 @@ class Link:
     capabilities = Capability.TYPES
     usable = writable = True
     waiting_bytes = 0
+    greeting = None
 
     def __init__(self, net: RouterNet, take: Callable[[Any], None]) -> None:
         self._net = net

@@ -66,8 +66,11 @@ class RemoteTracking:
             self._trackers.forget()
 
     def on_tracked_keys(self, message: bytes) -> None:
-        """Handle a list of changed keys that match a tracked prefix."""
-        self._trackers.broadcast([text_of(each) for each in elements(message)])
+        """Handle a list of changed keys that match a tracked prefix. An empty list stands for a flush."""
+        if keys := [text_of(each) for each in elements(message)]:
+            self._trackers.broadcast(keys)
+        else:
+            self._trackers.forget(everybody=True)
 
     # Outgoing messages
 
