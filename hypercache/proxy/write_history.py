@@ -29,6 +29,7 @@ class ProxyWriteHistory(WriteHistory):
         super().__init__(ring, replicas_of, voters)
         self._wall = wall
         self._lost_ms = 0
+        self._lost_at: dict[int, int] = {}
         self._boots: dict[int, int] = {}
         ring.changed.subscribe(self._on_ring)
 
@@ -36,6 +37,10 @@ class ProxyWriteHistory(WriteHistory):
     def lost_ms(self) -> int:
         """When a member was last lost, along with any data that only it had; 0 for never."""
         return self._lost_ms
+
+    def lost_at(self, node_id: int) -> int:
+        """Return `lost_ms` for one member."""
+        return self._lost_at.get(node_id, 0)
 
     def is_fenced(self, store: Any) -> bool:
         """Return True if no node is known to serve the store."""
@@ -49,7 +54,7 @@ class ProxyWriteHistory(WriteHistory):
         """Notice the restart of a node that holds keys. The ring reports it only later."""
         if link.greeting is not None and link.greeting.node_type == NodeType.CACHE:
             if self._boots.get(link.node_id, link.boot) != link.boot:
-                self._lost_ms = int(self._wall() * 1000)
+                self._lost_ms = self._lost_at[link.node_id] = int(self._wall() * 1000)
             self._boots[link.node_id] = link.boot
 
     def _on_ring(self, old: View, new: View) -> None:
@@ -57,8 +62,8 @@ class ProxyWriteHistory(WriteHistory):
         holders = set(new.other_nodes())
         # In the versions that this proxy has missed, a node may have failed and returned.
         has_gap = 0 < old.version < new.version - 1
-        if has_gap or not holders.isdisjoint(old.live - new.live):
-            self._lost_ms = now_ms
+        for node_id in holders.union(old.other_nodes()) if has_gap else holders.intersection(old.live - new.live):
+            self._lost_ms = self._lost_at[node_id] = now_ms
         for node_id in set(old.other_nodes()) - holders:
             self._boots.pop(node_id, None)
         self.ring_changed(old, new, now_ms)

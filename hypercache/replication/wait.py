@@ -59,6 +59,10 @@ class ReplicaAcks(WriteHistory):
         """When a member was last lost, along with any data that only it had, in Unix milliseconds; 0 for never."""
         return self._replicator.lost_ms
 
+    def lost_at(self, node_id: int) -> int:
+        """Return `lost_ms` for one other member."""
+        return self._replicator.lost_at.get(node_id, 0)
+
     def is_fenced(self, store: Any) -> bool:
         """Return whether this node must confirm that its ring is current. Replicas discard the writes of a replaced primary."""
         return self._is_fenced(store.name)

@@ -38,6 +38,14 @@ class WriteHistory:
         """When a member was last lost, along with any data that only it had; 0 for never."""
         raise NotImplementedError
 
+    def lost_at(self, node_id: int) -> int:
+        """Return `lost_ms` for one other member."""
+        raise NotImplementedError
+
+    def has_failed(self, node_id: int, since_ms: int) -> bool:
+        """Return whether a node, which may be this one, was lost or replaced at or after a time."""
+        return (self._replaced_ms if node_id == self.own_id else self.lost_at(node_id)) >= max(1, since_ms)
+
     def ring_changed(self, old: View, view: View, now_ms: int) -> None:
         """Record the primaries of the unsharded stores, and whether this node was replaced."""
         self._changed_ms = now_ms

@@ -85,7 +85,7 @@ class Session:
         self.client_id = client_id
         self.keyspace = keyspace
         self.server = server
-        # `copied_ms` and `synced_ms`: time of the client's last WAIT and WAITAOF, in Unix milliseconds.
+        # `copied_ms` and `synced_ms`: time of the client's last WAIT and WAITAOF on `writes.store`, in Unix milliseconds.
         self.connected_ms = self.last_ms = self.copied_ms = self.synced_ms = now_ms
         self.writes = ClientWrites()
         # `waited_ns`: how long the next commands waited for the Raft log's read barrier.

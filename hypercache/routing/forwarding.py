@@ -199,7 +199,7 @@ class Forwarding:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
         if not all("readonly" in task.entry.flags for task in tasks):
-            session.writes.wrote(node)
+            session.writes.wrote(session.store.name, node, session.store.now_ms)
         tracking, store = session.tracking, session.store.name
         own: tuple[bytes, ...] = ()
         if tracking is not None:

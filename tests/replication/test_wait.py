@@ -51,7 +51,7 @@ def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(cluster: Simul
     assert reply == [2]
 
 
-def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(cluster: SimulatedCluster) -> None:
+def test_wait_confirms_the_writes_of_a_dead_node_only_when_they_are_sent_again(cluster: SimulatedCluster) -> None:
     client = cluster.client(1)
     client.send(b"MSET", *[part for key in KEYS for part in (key, b"value")])
     cluster.run(1.0)
@@ -60,7 +60,12 @@ def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(cluster: Sim
     for _ in range(2):
         replies = client.send(b"WAIT", b"1", b"0")
         cluster.run(1.0)
-    assert replies == [b"OK", 0, 1]
+    assert replies[:2] == [b"OK", 0]
+    assert str(replies.pop()).startswith("UNKNOWN")
+    client.send(b"MSET", *[part for key in KEYS for part in (key, b"value")])
+    client.send(b"WAIT", b"1", b"0")
+    cluster.run(1.0)
+    assert replies[2:] == [b"OK", 1]
     assert cluster.ask_and_run(1, b"WAIT", b"1", b"0") == 1
 
 

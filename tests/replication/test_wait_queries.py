@@ -185,3 +185,56 @@ def test_a_node_that_may_have_missed_a_failover_confirms_no_forwarded_write(clus
     cluster.node(1).server.cluster.copies.written.is_fenced = lambda store: True
     replies = ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands]
     assert replies == [b"OK", 0]
+
+
+def lose_a_write(cluster, client, pipelined=False):
+    """Have node 3 fail with a client's write that no replica has. Return its key."""
+    key = cluster.key_of(3)
+    withhold_from_replicas(cluster, 3)
+    assert ask_all(cluster, client, ("SET", key, "lost"), *[("WAIT", 1, 300)] * pipelined) == [b"OK", *[0] * pipelined]
+    cluster.kill(3)
+    cluster.run(10.0)
+    assert cluster.client(1).ask("GET", key) != b"lost"
+    return key
+
+
+@pytest.mark.parametrize("pipelined", [False, True])
+@pytest.mark.parametrize(("command", "zero"), [(("WAIT", 1, 500), 0), (("WAIT", 0, 0), 0), (("WAITAOF", 0, 0, 500), [0, 0])])
+def test_a_repeated_wait_never_confirms_a_lost_write(cluster, command, zero, pipelined):
+    client = cluster.client(1)
+    key = lose_a_write(cluster, client, pipelined)
+    assert client.ask(*command) == zero
+    assert ["may be lost" in str(client.ask(*command)) for _ in range(2)] == [True, True]
+    assert client.ask("WAIT", 1, 500) != 1
+    assert [client.ask("SET", key, "again"), client.ask("WAIT", 1, 500)] == [b"OK", 1]
+
+
+def test_a_wait_on_another_store_does_not_hide_a_lost_write(cluster):
+    client = cluster.client(1)
+    key = lose_a_write(cluster, client)
+    assert ask_all(cluster, client, ("SELECT", 1), ("SET", key, 1), ("WAIT", 1, 500), ("WAIT", 1, 500)) == [b"OK", b"OK", 0, 1]
+    assert ask_all(cluster, client, ("SELECT", 0), ("WAIT", 1, 500)) == [b"OK", 0]
+    assert "may be lost" in str(client.ask("WAIT", 1, 500))
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_a_repeated_wait_succeeds_if_the_failed_node_had_no_unconfirmed_write(cluster, is_confirmed):
+    client = cluster.client(1)
+    assert client.ask("SET", cluster.key_of(3 if is_confirmed else 2), 1) == b"OK"
+    assert not is_confirmed or client.ask("WAIT", 1, 0) >= 1
+    cluster.kill(3)
+    cluster.run(10.0)
+    assert [client.ask("WAIT", 1, 500), client.ask("WAIT", 1, 500)] == [0, 1]
+
+
+def test_a_wait_on_an_unsharded_store_does_not_drop_the_nodes_of_another(cluster):
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "SHARDING", "off") == b"OK"
+    cluster.run(3.0)
+    client = cluster.client(1)
+    assert client.ask("SELECT", "jobs") == b"OK"
+    [primary] = {each[2][2] for each in client.ask("CLUSTER", "SLOTS")}
+    other = next(number for number in (2, 3) if cluster.ask(number, "CLUSTER", "MYID") != primary)
+    withhold_from_replicas(cluster, other)
+    assert ask_all(cluster, client, ("SELECT", 0), ("SET", cluster.key_of(other), 1), ("SELECT", "jobs")) == [b"OK"] * 3
+    assert [client.ask("WAIT", 1, 500) for _ in range(2)][-1] >= 1
+    assert ask_all(cluster, client, ("SELECT", 0), ("SET", cluster.key_of(1), 1), ("WAIT", 1, 300)) == [b"OK", b"OK", 0]

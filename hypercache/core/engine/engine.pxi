@@ -146,7 +146,7 @@ cdef class Engine:
     cdef inline int report_writes(self) except -1:
         """Tell the session that commands may have written here."""
         if self.write_marks & IS_WRITE:
-            self.session.writes.wrote()
+            self.session.writes.wrote(self.store.name)
         elif self.write_marks:
             self.session.writes.may_have_written()
         self.write_marks = 0

@@ -735,7 +735,7 @@ cdef inline int count_forwarded(ForwardQueue queue, PendingBatch pending, int in
     pending.engine.last_op = op
     if pending.engine.core.write_marks[op] and not forwarded_batch.may_write:
         forwarded_batch.may_write = True
-        pending.engine.session.writes.wrote(forwarded_batch.bundle.node)
+        pending.engine.session.writes.wrote(forwarded_batch.bundle.store, forwarded_batch.bundle.node, pending.engine.last_ms)
     return pending.add(index, op)
 
 

@@ -105,6 +105,7 @@ class RingReplicator(Sink):
         remote_eviction: evicts on behalf of members that are out of memory.
         progress: waits for conditions on the feeds, and for the end of a suspended script.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
+        lost_at: the same by member.
     """
 
     def __init__(
@@ -140,6 +141,7 @@ class RingReplicator(Sink):
         self._active = False
         self._is_in_sync = False  # as of the last ring change
         self.lost_ms = 0
+        self.lost_at: dict[int, int] = {}
         self.remote_eviction = RemoteEviction(keyspace, ring, self.replicas_of)
         ring.changed.subscribe(self._ring_changed)
         self.traced = TracedKeys() if tracer is None else tracer.changed
@@ -219,7 +221,7 @@ class RingReplicator(Sink):
             self._observe_clock(link, greeting.clock)
         same = peer.boot == link.boot
         if peer.boot and not same:
-            self.lost_ms = self._now_ms()
+            self.lost_ms = self.lost_at[link.node_id] = self._now_ms()
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
@@ -587,8 +589,8 @@ class RingReplicator(Sink):
     def _ring_changed(self, old: View, new: View) -> None:
         """Make the feeds recheck each queued key before sending it, since its slot may have moved."""
         held = set(new.other_nodes())
-        if not held.isdisjoint(old.live - new.live):
-            self.lost_ms = self._now_ms()
+        for node_id in held.intersection(old.live - new.live):
+            self.lost_ms = self.lost_at[node_id] = self._now_ms()
         for node_id, peer in list(self._peers.items()):
             if not peer.feed.extended:
                 continue

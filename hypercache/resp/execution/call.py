@@ -96,7 +96,7 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
     entry.calls += 1
     is_refused = False
     if "write" in entry.flags:
-        session.writes.wrote()
+        session.writes.wrote(session.store.name)
         is_refused = session.server.admission.refuses_writes
     reply = error(session.server.admission.write_refusal) if is_refused else call(session, entry, request)
     if not entry.calls:

@@ -39,6 +39,9 @@ _ALL: Final = 1 << 30
 
 _REQUIRE_LOG: Final = b"REQUIRE-LOG"
 _NO_LOG_ERROR: Final = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
+_DOUBTFUL_ERROR: Final = (
+    "UNKNOWN a node failed before this connection's writes were confirmed, so they may be lost; send them again"
+)
 
 _RETRY_SECONDS: Final = 0.05
 """The pause before a query is repeated. It has ended without enough copies, so a replica is down or lags."""
@@ -61,6 +64,9 @@ class ReplicationProgress(Protocol):
 
     def may_have_lost(self, store: Any, since_ms: int) -> bool:
         """Return whether a node and its unreplicated writes to a store were lost after a time, in Unix milliseconds."""
+
+    def has_failed(self, node_id: int, since_ms: int) -> bool:
+        """Return whether a node was lost or replaced at or after a time, in Unix milliseconds."""
 
     def sole_writer(self, store: Any, since_ms: int) -> int:
         """Return the node that has run all writes to a store since a time, or 0 if several may have."""
@@ -127,6 +133,9 @@ class WaitService:
     WAIT asks the nodes that have run the client's writes (`hypercache.resp.client_writes`), and only those that have not confirmed
     enough copies yet. It asks all nodes that accept writes if the client has not written since its last WAIT, or if slots may have
     moved since. Of an unsharded store that is only the primary, so that a failed replica does not delay the reply.
+
+    The first command on a store after a failure replies 0. A client cannot tell that from a timeout, and may repeat only the WAIT.
+    That is refused if the failed node has run unconfirmed writes of the client, because no count would include them.
     """
 
     def __init__(self, server: ServerContext, written: ReplicationProgress, clock: IReactorTime) -> None:
@@ -139,19 +148,26 @@ class WaitService:
         self._retries: list[tuple[_Query, _Waiter]] = []
 
     def known(self, session: Session, wanted: int = _ALL) -> int | None:
-        """Return the replica count for a client's writes if it needs no query, otherwise None. Call it once per WAIT."""
-        store, written, writes, since_ms = session.store, self.written, session.writes, session.copied_ms
+        """Return the replica count for a client's writes if it needs no query, otherwise None. Call it once per WAIT.
+
+        Raises CommandError if they may be lost.
+        """
+        store, written, writes = session.store, self.written, session.writes
         guaranteed = written.always(store)
         if guaranteed is not None:
             return guaranteed
+        if writes.store != store.name:
+            _change_store(session)
+        since_ms = session.copied_ms
         has_new, writes.has_new = writes.has_new, False
         most, has_changed = written.most(store), written.has_changed(since_ms)
-        if writes.store != store.name:
-            writes.count_for(store.name)
         # It is unknown whether a lost node replicated the writes that it accepted.
         if not most or (has_changed and written.may_have_lost(store, since_ms)):
+            self._note_failure(session, store, since_ms)
             writes.cover((HERE, OTHERS))
             count = 0
+        elif store.name in writes.doubtful:
+            raise CommandError(_DOUBTFUL_ERROR)
         else:
             needed = max(1, min(wanted, most))
             if has_changed or not has_new or writes.copies.get(OTHERS, needed) < needed or written.is_fenced(store):
@@ -159,8 +175,17 @@ class WaitService:
             count = min(writes.copies.values())
             if count < needed:
                 return None
+            writes.unconfirmed.pop(store.name, None)
         session.copied_ms, writes.asked_ms = store.now_ms, 0
         return count
+
+    def check_durable(self, session: Session) -> None:
+        """Prepare for a WAITAOF. Raises CommandError if the client's writes may be lost, and an earlier one has replied so."""
+        store = session.store
+        if session.writes.store != store.name:
+            _change_store(session)
+        if store.name in session.writes.doubtful and not self.written.may_have_lost(store, session.synced_ms):
+            raise CommandError(_DOUBTFUL_ERROR)
 
     def wait(self, session: Session, wanted: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
         """Wait until a client's writes have the ``wanted`` copies (timeout 0: forever). Call ``done`` later with the result."""
@@ -211,6 +236,15 @@ class WaitService:
         assert server.router is not None, "a node with this service has a router"
         internal = internal_session(server, store, store.now_ms)
         server.router.run_on_others(internal, entry, request, done, node)
+
+    def _note_failure(self, session: Session, store: StoreLike, since_ms: int) -> None:
+        """Record whether a failure since a time concerns a client's unconfirmed writes."""
+        written = self.written
+        if written.always(store) is None:
+            session.writes.note_failure(
+                store.name,
+                lambda node, first_ms: written.has_failed(written.own_id if node == HERE else node, max(first_ms, since_ms)),
+            )
 
     def _writers(self, store: StoreLike, since_ms: int) -> tuple[int, ...]:
         """Return the nodes that may have run any client's writes to a store since a time."""
@@ -284,6 +318,9 @@ class WaitService:
             if is_lost:
                 # This reply reports the loss, so the next command covers only later writes.
                 _set_since(waiter.session, max(store.now_ms, written.lost_ms), durable=query.durable)
+                self._note_failure(waiter.session, store, waiter.since_ms)
+            elif reached.replicas:
+                waiter.session.writes.unconfirmed.pop(store.name, None)
             is_met = reached.local >= query.wanted.local and reached.replicas >= wanted
             if is_lost or is_met or reached.local < 0 or waiter.session.closing:
                 waiter.end()
@@ -308,6 +345,17 @@ class WaitService:
                     waiter.session.writes.cover(self._writers(query.store, waiter.since_ms))
                 self._enqueue(query.store, query.wanted, query.durable, waiter)
         self._start_all()
+
+
+def _change_store(session: Session) -> None:
+    """Make a session's record of its last WAIT and WAITAOF that of the selected store."""
+    writes, name = session.writes, session.store.name
+    if writes.store:
+        writes.left[writes.store] = session.copied_ms, session.synced_ms
+        session.copied_ms, session.synced_ms = writes.left.pop(name, (session.connected_ms, session.connected_ms))
+        # The counts were those of the other store, and its WAIT may have dropped nodes that only this one uses.
+        writes.cover((HERE, OTHERS))
+    writes.store = name
 
 
 def _set_since(session: Session, now_ms: int, *, durable: bool) -> None:
@@ -414,6 +462,7 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError(_NO_LOG_ERROR)
     if copies is None or not _may_block(session, args):
         return _NOWHERE.encode()
+    copies.check_durable(session)
     wanted = Copies(local, replicas)
     session.later = lambda done: copies.wait(
         session, wanted, timeout_ms, lambda reached: done(_durable_reply(reached)), durable=True
