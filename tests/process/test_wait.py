@@ -104,10 +104,10 @@ def test_a_client_that_disconnects_behind_an_endless_wait_is_released(tmp_path):
         key = KEYS[0]
 
         def primaries():
-            return [number for number in (1, 2, 3) if cluster.ask(number, "ROLE")[0] == b"master"]
+            return {each[2][2] for each in cluster.ask(1, "CLUSTER", "SLOTS")}
 
         cluster.wait(lambda: len(primaries()) == 1 and cluster.ask(1, "WAIT", 2, 1000) == 2)
-        [primary] = primaries()
+        [primary] = [number for number in (1, 2, 3) if cluster.ask(number, "CLUSTER", "MYID") in primaries()]
         cluster.kill(primary % 3 + 1)
         with cluster.node(primary).client() as observer:
             with socket.create_connection(("127.0.0.1", cluster.node(primary).resp_port), PATIENCE_SECONDS) as waiter:
