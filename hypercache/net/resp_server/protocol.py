@@ -228,6 +228,8 @@ class ClientProtocol(Protocol):
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
         self._reads_ahead = False
+        if self._waiting_since_ms and not self._engine.stalled:
+            self._waiting_since_ms = 0
         if replies:
             self._replies.write(replies)
         self.factory.after_feed()
