@@ -58,6 +58,7 @@ class Applications:
         self._events: list[Event] = []
         (directory / "events").touch()
         self._file = (directory / "events").open()
+        self._unfinished = ""
         sentinels = ",".join(f"127.0.0.1:{node.resp_at}" for node in cluster.nodes)
         environment = {
             **os.environ,
@@ -81,7 +82,9 @@ class Applications:
         """Return the events of a kind so far. Fails if a process has exited."""
         for name, process in self._processes.items():
             assert process.poll() is None, f"{name} has exited:\n{(self._directory / f'{name}.log').read_text()[-4000:]}"
-        self._events += [Event(*json.loads(line)) for line in self._file.readlines()]
+        # A line that crosses a page of the file can be read before it is complete.
+        *lines, self._unfinished = (self._unfinished + self._file.read()).split("\n")
+        self._events += [Event(*json.loads(line)) for line in lines]
         return [each for each in self._events if each.kind == kind and framework in ("", each.framework)]
 
     def jobs(self, kind: str, framework: str) -> set[str]:
