@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import random
 import signal
 import socket
 import subprocess
@@ -30,6 +31,8 @@ _CLUSTER_ID: Final = 1
 _FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200}
 _HIGHEST_PORT: Final = 65535
 _PORT_ATTEMPTS_COUNT: Final = 20
+_WORKER_PORTS: Final = range(20000, 32000)
+"""Below Linux's ephemeral ports, of which an outgoing connection could take one before the worker has started."""
 _STOP_SECONDS: Final = 15.0
 _SET_PARENT_DEATH_SIGNAL: Final = 1
 _TWIST: Final = (sys.executable, "-m", "twisted", "--log-format=text", "hypercache")
@@ -139,7 +142,8 @@ class LocalCluster:
         """Return whether all members serve. Raises ConfigurationError if one has exited."""
         for member in self.members:
             if not member.is_running:
-                reason = member.output().strip().rpartition("\n")[2]
+                lines = member.output().strip().split("\n")
+                reason = next((each for each in lines if "#critical] " in each), lines[-1])
                 raise ConfigurationError(f"{member.name} did not start: {reason}")
         return all(" ready: " in member.output() for member in self.members)
 
@@ -181,7 +185,8 @@ def _choose_ports(first: int, roles: Sequence[str], workers: int) -> list[dict[s
             return int(probes.enter_context(socket.create_server((HOST, wanted))).getsockname()[1])
 
         def reserve(wanted: int, further: int) -> int:
-            for candidate in (wanted, *[0] * _PORT_ATTEMPTS_COUNT):
+            others = random.sample(_WORKER_PORTS, _PORT_ATTEMPTS_COUNT) if further else [0]
+            for candidate in [wanted, *others] if wanted else others:
                 with suppress(OSError):
                     port = bind(candidate)
                     for each in range(port + 1, port + further + 1):
