@@ -238,3 +238,14 @@ def test_a_wait_on_an_unsharded_store_does_not_drop_the_nodes_of_another(cluster
     assert ask_all(cluster, client, ("SELECT", 0), ("SET", cluster.key_of(other), 1), ("SELECT", "jobs")) == [b"OK"] * 3
     assert [client.ask("WAIT", 1, 500) for _ in range(2)][-1] >= 1
     assert ask_all(cluster, client, ("SELECT", 0), ("SET", cluster.key_of(1), 1), ("WAIT", 1, 300)) == [b"OK", b"OK", 0]
+
+
+@pytest.mark.parametrize("primary", [1, 2])
+@pytest.mark.parametrize("kind", WRITES)
+def test_every_kind_of_write_lets_wait_confirm_again(kind, primary):
+    cluster = steady_cluster()
+    client, key = cluster.client(1), cluster.key_of(primary)
+    lose_a_write(cluster, client)
+    assert client.ask("WAIT", 1, 500) == 0
+    assert not any(isinstance(each, Exception) for each in ask_all(cluster, client, *WRITES[kind](key)))
+    assert client.ask("WAIT", 1, 500) == 1

@@ -90,14 +90,18 @@ def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bo
     return True
 
 
+def note_write(session: Session, entry: Command) -> None:
+    """Tell a later WAIT about a command that runs here, if it is a write or a script that may write."""
+    if "write" in entry.flags or (entry.runs_script and "readonly" not in entry.flags):
+        session.writes.wrote(session.store.name)
+
+
 def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | None:
     """Run a command and update its statistics."""
     session.last_command = entry.name
     entry.calls += 1
-    is_refused = False
-    if "write" in entry.flags:
-        session.writes.wrote(session.store.name)
-        is_refused = session.server.admission.refuses_writes
+    note_write(session, entry)
+    is_refused = "write" in entry.flags and session.server.admission.refuses_writes
     reply = error(session.server.admission.write_refusal) if is_refused else call(session, entry, request)
     if not entry.calls:
         # The command was CONFIG RESETSTAT.

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.levels import QUORUM
-from hypercache.resp.execution.call import OUT_OF_MEMORY, DeferredReplyError, call
+from hypercache.resp.execution.call import OUT_OF_MEMORY, DeferredReplyError, call, note_write
 from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
@@ -29,6 +29,7 @@ def call_here(session: Session, entry: Command, request: list[bytes], may_defer:
         return error(OUT_OF_MEMORY)
     if session.server.admission.refuses_writes and "write" in entry.flags:
         return error(session.server.admission.write_refusal)
+    note_write(session, entry)
     session.current_request = request if may_defer else None
     return finish_call(session, call(session, entry, request))
 
