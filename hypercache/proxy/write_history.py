@@ -28,7 +28,6 @@ class ProxyWriteHistory(WriteHistory):
     ) -> None:
         super().__init__(ring, replicas_of, voters)
         self._wall = wall
-        self._lost_ms = 0
         self._lost_at: dict[int, int] = {}
         self._boots: dict[int, int] = {}
         ring.changed.subscribe(self._on_ring)
@@ -36,7 +35,7 @@ class ProxyWriteHistory(WriteHistory):
     @property
     def lost_ms(self) -> int:
         """When a member was last lost, along with any data that only it had; 0 for never."""
-        return self._lost_ms
+        return max(self._lost_at.values(), default=0)
 
     def lost_at(self, node_id: int) -> int:
         """Return `lost_ms` for one member."""
@@ -54,7 +53,7 @@ class ProxyWriteHistory(WriteHistory):
         """Notice the restart of a node that holds keys. The ring reports it only later."""
         if link.greeting is not None and link.greeting.node_type == NodeType.CACHE:
             if self._boots.get(link.node_id, link.boot) != link.boot:
-                self._lost_ms = self._lost_at[link.node_id] = int(self._wall() * 1000)
+                self._lost_at[link.node_id] = int(self._wall() * 1000)
             self._boots[link.node_id] = link.boot
 
     def _on_ring(self, old: View, new: View) -> None:
@@ -63,7 +62,7 @@ class ProxyWriteHistory(WriteHistory):
         # In the versions that this proxy has missed, a node may have failed and returned.
         has_gap = 0 < old.version < new.version - 1
         for node_id in holders.union(old.other_nodes()) if has_gap else holders.intersection(old.live - new.live):
-            self._lost_ms = self._lost_at[node_id] = now_ms
+            self._lost_at[node_id] = now_ms
         for node_id in set(old.other_nodes()) - holders:
             self._boots.pop(node_id, None)
         self.ring_changed(old, new, now_ms)
