@@ -1,4 +1,4 @@
-"""What the ring says about the copies of past writes: where they ran, and whether a failure may have lost them."""
+"""Records from ring changes where past writes ran, and whether a failure may have lost them."""
 
 from __future__ import annotations
 

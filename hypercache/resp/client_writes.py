@@ -1,4 +1,4 @@
-"""Remembers which nodes have run a connection's writes, so that WAIT asks only those."""
+"""Remembers which nodes have run a connection's writes, so that WAIT queries only those."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ class ClientWrites:
         unconfirmed: by store name, the nodes with writes that no WAIT has confirmed, each with a time at or before the first.
         doubtful: the names of the stores in which a failure may have lost such writes, until the connection writes there again.
         has_new: whether the connection has written since its last WAIT.
-        asked_ms: when its next WAIT began, if the compiled core has made a query for it; otherwise 0.
+        queried_ms: when its next WAIT began, if the compiled core has made a query for it; otherwise 0.
     """
 
-    __slots__ = ("asked_ms", "copies", "doubtful", "has_new", "left", "store", "unconfirmed")
+    __slots__ = ("copies", "doubtful", "has_new", "left", "queried_ms", "store", "unconfirmed")
 
     def __init__(self) -> None:
         self.copies: dict[int, int] = {}
@@ -39,7 +39,7 @@ class ClientWrites:
         self.unconfirmed: dict[str, dict[int, int]] = {}
         self.doubtful: tuple[str, ...] = ()
         self.has_new = False
-        self.asked_ms = 0
+        self.queried_ms = 0
 
     def wrote(self, store: str, node: int = HERE, now_ms: int = 0) -> None:
         """Record a write to a store on a node."""
@@ -57,10 +57,10 @@ class ClientWrites:
         """Record a command on a node that was not examined."""
         self.copies[node] = 0
 
-    def counted(self, count: int, asked_ms: int, node: int = HERE) -> None:
-        """Record a node's replica count, for which the compiled core has asked on behalf of the next WAIT."""
+    def counted(self, count: int, queried_ms: int, node: int = HERE) -> None:
+        """Record a node's replica count, which the compiled core has queried for the next WAIT."""
         self.copies[node] = count
-        self.asked_ms = asked_ms
+        self.queried_ms = queried_ms
 
     def note_failure(self, store: str, has_failed: Callable[[int, int], bool]) -> None:
         """Make a store doubtful if it has unconfirmed writes on a node that ``has_failed`` since their time."""

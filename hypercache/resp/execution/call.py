@@ -91,7 +91,7 @@ def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bo
 
 
 def note_write(session: Session, entry: Command) -> None:
-    """Tell a later WAIT about a command that runs here, if it is a write or a script that may write."""
+    """Record a local command for a later WAIT, if it is a write or a script that may write."""
     if "write" in entry.flags or (entry.runs_script and "readonly" not in entry.flags):
         session.writes.wrote(session.store.name)
 

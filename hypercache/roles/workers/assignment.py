@@ -1,4 +1,4 @@
-"""What the supervisor tells a worker at its start, and the settings that the worker derives from the proxy's."""
+"""The data that the supervisor passes to a new worker, and the settings that the worker derives from the proxy's."""
 
 from __future__ import annotations
 

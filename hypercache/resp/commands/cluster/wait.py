@@ -94,7 +94,7 @@ class Copies(NamedTuple):
 
 _NOWHERE: Final = Copies(0, 0)
 _NO_LOG: Final = Copies(-1, 0)
-"""A node's response if it has no log, and was asked for one. It is less than any other result."""
+"""A node's response if it has no log, and the query requires one. It is less than any other result."""
 
 
 class _Query(NamedTuple):
@@ -176,7 +176,7 @@ class WaitService:
             if count < needed:
                 return None
             writes.unconfirmed.pop(store.name, None)
-        session.copied_ms, writes.asked_ms = store.now_ms, 0
+        session.copied_ms, writes.queried_ms = store.now_ms, 0
         return count
 
     def check_durable(self, session: Session) -> None:
@@ -189,14 +189,14 @@ class WaitService:
 
     def wait(self, session: Session, wanted: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
         """Wait until a client's writes have the ``wanted`` copies (timeout 0: forever). Call ``done`` later with the result."""
-        store, writes, asked_ms = session.store, session.writes, 0
+        store, writes, queried_ms = session.store, session.writes, 0
         since_ms = session.synced_ms if durable else session.copied_ms
         _set_since(session, store.now_ms, durable=durable)
         if not durable:
-            asked_ms, writes.asked_ms = writes.asked_ms, 0
+            queried_ms, writes.queried_ms = writes.queried_ms, 0
         waiter = _Waiter(session, since_ms, self._clock.seconds() + timeout_ms / 1000 if timeout_ms else inf, done)
-        if asked_ms:
-            waiter.deadline -= max(0, store.now_ms - asked_ms) / 1000
+        if queried_ms:
+            waiter.deadline -= max(0, store.now_ms - queried_ms) / 1000
             waiter.reached = Copies(0, min(writes.copies.values()))
         if not self._waiting:
             self._after_round(self._start_all)
@@ -290,7 +290,7 @@ class WaitService:
             entry = durable_copies if query.durable else copied
             request = [entry.name.encode(), b"%d" % wanted]
             if query.wanted.local and not _has_log(self._server):
-                # A proxy cannot tell whether the nodes have logs.
+                # A proxy does not know whether the nodes have logs.
                 request.append(_REQUIRE_LOG)
             self._send(store, entry, request, lambda replies: done(_least(list(map(_decode, replies)))), node)
         elif query.durable:
