@@ -284,14 +284,14 @@ class Raft:
 
     @property
     def withholds(self) -> bool:
-        """Whether the last `ready` withheld entries from followers not needed for a majority (`Options.spared_max_bytes`)."""
-        return isinstance(self.role, Leader) and bool(self.role.replication.withheld)
+        """Whether the last `ready` withheld messages from followers not needed for a majority (`Options.spared_max_bytes`)."""
+        return isinstance(self.role, Leader) and self.role.withholds
 
     def send_withheld(self) -> None:
-        """Make the next `ready` send the withheld entries."""
-        if isinstance(self.role, Leader) and self.role.replication.withheld:
+        """Make the next `ready` send the withheld messages."""
+        if isinstance(self.role, Leader) and self.role.withholds:
             self.has_ready = True
-            self.role.replication.send_withheld()
+            self.role.send_withheld()
 
     def compact(self, index: int, keep: int = 0) -> None:
         """Drop the log up to an applied index for which a durable snapshot exists.

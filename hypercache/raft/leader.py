@@ -27,11 +27,25 @@ _DATA: Final = int(EntryType.DATA)
 class Leader:
     """The role of the leader, for one term."""
 
-    __slots__ = ("_leases", "_raft", "_reads", "_ticks", "_transfer_ticks", "_transferee", "replication")
+    __slots__ = (
+        "_confirmers",
+        "_leases",
+        "_raft",
+        "_reads",
+        "_spares_reads",
+        "_ticks",
+        "_transfer_ticks",
+        "_transferee",
+        "replication",
+    )
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._reads = ReadQueue()
+        # The followers that have confirmed the last read since the last tick. They were the fastest, so the next read asks only
+        # them (`Options.spared_max_bytes`).
+        self._confirmers: list[Progress] = []
+        self._spares_reads = False  # whether a waiting read may not have asked all followers
         self._ticks = 0
         self._transferee = 0
         self._transfer_ticks = 0
@@ -64,11 +78,24 @@ class Leader:
             raft.become_follower(raft.term, 0)
             return
         self.replication.race()
+        self._confirmers = []
         if self._ticks % options.heartbeat_ticks == 0:
             self.replication.heartbeat()
         else:
             self.replication.send_commits()
-            self.replication.send_withheld()
+            self.send_withheld()
+
+    @property
+    def withholds(self) -> bool:
+        """Whether some followers were not sent entries, or not asked to confirm a waiting read."""
+        return self._spares_reads or bool(self.replication.withheld)
+
+    def send_withheld(self) -> None:
+        """Make the next flush send what `withholds` reports."""
+        self.replication.send_withheld()
+        if self._spares_reads:
+            self._spares_reads = False
+            self.replication.heartbeat()
 
     def _quorum_active(self) -> bool:
         active = {node: int(progress.active) for node, progress in self.progress.items()}
@@ -228,7 +255,12 @@ class Leader:
             serve_read(raft, read, raft.log.committed)
             return
         self._reads.start(read, raft.log.committed, raft.outbox.last_exchange)
-        self.replication.heartbeat()
+        if self._confirmers:
+            self._spares_reads = True
+            for progress in self._confirmers:
+                progress.due = True
+        else:
+            self.replication.heartbeat()
 
     def _lease_holds(self) -> bool:
         if not self._leases:
@@ -247,6 +279,9 @@ class Leader:
         if acked > barrier:
             for read in self._reads.confirmed(acked):
                 serve_read(raft, read, read.index)
+            self._spares_reads = self._spares_reads and self._reads.first_barrier is not None
+            if raft.options.spared_max_bytes:
+                self._confirmers = [progress for progress in self.progress.values() if progress.acked_exchange >= acked]
 
     def refuse_reads(self) -> None:
         """Reject all waiting reads after losing leadership."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from hypercache.raft import Options, Raft
 from hypercache.wire.messages import AppendEntries, AppendResponse
 from tests.raft.group import Group
@@ -119,3 +121,51 @@ def test_entries_that_are_withheld_outlast_a_compaction() -> None:
     raft.compact(index)
     raft.send_withheld()
     assert sent(raft) == {2: 1}
+
+
+def asked(raft: Raft, *answering: int) -> set[int]:
+    """Process the next ready, and let some followers respond in the given order. Return those that were sent a message."""
+    ready = raft.ready()
+    raft.advance(ready)
+    exchanges = {each.to: each.exchange for each in ready.messages}
+    for node in answering:
+        raft.step(node, AppendResponse(raft.term, True, 0, 0), exchanges[node])
+    return set(exchanges)
+
+
+def confirmed(raft: Raft) -> list[int]:
+    ready = raft.ready()
+    raft.advance(ready)
+    return [each.context for each in ready.reads]
+
+
+@pytest.mark.parametrize(("order", "fastest"), [((2, 3), {2}), ((3, 2), {3}), ((5, 2, 4, 3), {2, 5})])
+def test_reads_ask_only_the_followers_that_confirmed_the_last_one(order: tuple[int, ...], fastest: set[int]) -> None:
+    raft = leading(len(order) + 1)
+    raft.read_index(1)
+    assert asked(raft, *order) == set(order)
+    assert confirmed(raft) == [1]
+    for context in (2, 3):
+        raft.read_index(context)
+        assert asked(raft, *fastest) == fastest
+        assert confirmed(raft) == [context]
+    assert not raft.withholds
+    raft.tick()
+    raft.read_index(4)
+    assert asked(raft) == set(order)
+
+
+@pytest.mark.parametrize("event", [Raft.send_withheld, Raft.tick])
+def test_a_read_asks_the_other_followers_if_the_fastest_stalls(event) -> None:
+    raft = leading()
+    raft.read_index(1)
+    asked(raft, 2, 3)
+    confirmed(raft)
+    raft.read_index(2)
+    assert asked(raft) == {2}
+    assert (confirmed(raft), raft.withholds) == ([], True)
+    event(raft)
+    asked(raft, 3)
+    assert confirmed(raft) == [2]
+    raft.read_index(3)
+    assert asked(raft) == {3}
