@@ -327,6 +327,8 @@ QUORUM_KEYS_MAX_COUNT: Final = 100_000
 QUORUM_WAITERS_MAX_COUNT: Final = 65_536
 TAKEOVER_RETRY_SECONDS: Final = 0.5
 QUORUM_TICK_SECONDS: Final = 0.1
+# While the epochs of a store keep changing, the compiled core gets a new plan at most this often.
+QUORUM_PLAN_SECONDS: Final = 0.02
 # Before a planned change of primaries: how long pending writes may take to finish, and how long new commands are held back.
 QUORUM_DRAIN_SECONDS: Final = 0.5
 QUORUM_PAUSE_SECONDS: Final = 1.5

@@ -60,7 +60,11 @@ class Waiters:
     def check(self) -> None:
         """Wake the callbacks whose conditions are met, oldest first."""
         self._is_check_scheduled = False
-        self._wake([each for each in self.waiting if each.is_met()])
+        for waiter in list(self.waiting):
+            # An earlier callback may have woken it, or changed its condition.
+            if waiter in self.waiting and waiter.is_met():
+                del self.waiting[waiter]
+                waiter.then()
 
     def check_soon(self) -> None:
         """Like `check`, but after the current call has returned: a callback may run a client's next commands."""

@@ -32,8 +32,11 @@ if TYPE_CHECKING:
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.raft_stores.stores import RefusingLog
+    from hypercache.replication.quorum.feed import QuorumFeed
     from hypercache.replication.quorum.guard import QuorumGuard
     from hypercache.replication.quorum.handlers import WriteHandler
+    from hypercache.replication.quorum.manager import QuorumStores
+    from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream.feed import Sent
     from hypercache.replication.stream.handler import ReplicateHandler
@@ -103,6 +106,7 @@ if TYPE_CHECKING:
     origin: list[contracts.OriginLike] = [cast("OriginSource", ...)]
     sampler: list[contracts.SamplerLike] = [cast("Sampler", ...)]
     proxy_reads: list[contracts.ProxyReadsLike] = [cast("ProxyRouter", ...).reads]
+    node_router: list[contracts.NodeRouterLike] = [cast("Router", ...)]
     proxy_router: list[contracts.ProxyRouterLike] = [cast("ProxyRouter", ...)]
     awaited_keys: list[contracts.AwaitedKeysLike[Store]] = [cast("WaitQueues", ...)]
     store: list[contracts.StoreLike[Store, Command]] = [cast("Store", ...)]
@@ -175,6 +179,16 @@ if TYPE_CHECKING:
     command_handler: list[contracts.CommandHandlerLike[PeerLink]] = [cast("CommandHandler", ...)]
     command_runner: list[contracts.CommandRunnerLike[PeerLink]] = [cast("_CommandRunner", ...)]
     quorum_handler: list[contracts.QuorumHandlerLike[PeerLink]] = [cast("WriteHandler", ...)]
+    quorum_node: list[contracts.QuorumNodeLike] = [cast("QuorumStores", ...)]
+    lease: list[contracts.LeaseLike] = [cast("QuorumStores", ...).lease]
+    handover_pause: list[contracts.HandoverPauseLike] = [cast("QuorumStores", ...).pause]
+    quorum_primary: list[contracts.QuorumPrimaryLike] = [cast("QuorumPrimary", ...)]
+    pending_writes: list[contracts.PendingWritesLike] = [cast("QuorumPrimary", ...).pending]
+    group_writer: list[contracts.GroupWriterLike] = [cast("QuorumPrimary", ...).groups]
+    write_group: list[contracts.WriteGroupLike] = [cast("QuorumPrimary", ...).groups.track(())]
+    quorum_feed: list[contracts.QuorumFeedLike] = [cast("QuorumFeed", ...)]
+    quorum_window: list[contracts.QuorumWindowLike] = [cast("QuorumFeed", ...).window]
+    outbox: list[contracts.OutboxLike] = [cast("QuorumFeed", ...).outbox]
     replicate_handler: list[contracts.ReplicateHandlerLike[Store, PeerLink]] = [cast("ReplicateHandler", ...)]
     change: list[contracts.ChangeLike] = [cast("Change", ...)]
     changes: list[contracts.ChangesLike] = [cast("Changes", ...)]

@@ -54,6 +54,7 @@ class Table:
     owned: Sequence[int] | None
     tombstones: contracts.TombstonesLike
     change_sender: ChangeSender | None
+    quorum_plan: QuorumPlan | None
     alone: bool
     direct: bool
     guarded: bool
@@ -555,6 +556,32 @@ class ChangeSender:
     def send_journal(self, table: Table, requests_acks: bool = False) -> None: ...
     def has_left(self, table: Table | None) -> bool: ...
     def send(self, plan: ReplicationPlan | None, keys: list[bytes], retimed: list[bytes], requests_acks: bool = False) -> bool: ...
+
+class QuorumSender:
+    def __init__(self, feed: contracts.QuorumFeedLike, conn: PeerConnection) -> None: ...
+
+class ReplicaSet:
+    def __init__(self, senders: list[QuorumSender], needed: int) -> None: ...
+
+class GroupRequest:
+    @property
+    def size(self) -> int: ...
+    def __call__(self, number: int, response: contracts.MessageLike | Exception) -> None: ...
+
+class QuorumPlan:
+    def __init__(
+        self,
+        node: contracts.QuorumNodeLike,
+        primary: contracts.QuorumPrimaryLike,
+        changes: contracts.ChangesLike,
+        replica_sets: dict[_T, ReplicaSet],
+        deletion_of: _DeletionOf[_StoreT, None],
+        success: contracts.MessageLike,
+        seconds: Callable[[], float],
+        timeout: float,
+    ) -> None: ...
+    def covers(self, keys: Iterable[bytes]) -> bool: ...
+    def send(self, keys: list[bytes], group: contracts.WriteGroupLike | None) -> bool: ...
 
 class Promise:
     def callback(self, response: contracts.MessageLike | None) -> None: ...

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Sized
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Sized
     from random import Random
 
     from hypercache.core._compiled import (
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         Engine,
         ForwardedBatch,
         ForwardQueue,
+        GroupRequest,
         Layout,
         NodeBatch,
         PeerConnection,
@@ -341,6 +342,8 @@ class TransactionLike(Protocol[CommandT_contra]):
 class ClientWritesLike(Protocol):
     """The nodes that may have run a connection's writes."""
 
+    @property
+    def queried_ms(self) -> int: ...
     def wrote(self, store: str, node: int = ..., now_ms: int = ...) -> None: ...
     def may_have_written(self, node: int = ...) -> None: ...
     def counted(self, count: int, queried_ms: int, node: int = ...) -> None: ...
@@ -540,6 +543,7 @@ class WaitServiceLike(Protocol[StoreT_contra]):
 
     @property
     def written(self) -> ReplicaAcksLike[StoreT_contra]: ...
+    def known(self, session: Any, wanted: int) -> int | None: ...
 
 
 class ClusterServicesLike(Protocol[StoreT_contra]):
@@ -623,6 +627,13 @@ class RouterLike(Protocol[StoreT_contra, SessionT_contra, CommandT]):
     def bounded(
         self, session: SessionT_contra, call: Callable[[CommandT, list[bytes]], bytes]
     ) -> Callable[[CommandT, list[bytes]], bytes]: ...
+
+
+class NodeRouterLike(Protocol):
+    """The router of a node."""
+
+    @property
+    def halted(self) -> str: ...
 
 
 class ProxyReadsLike(Protocol):
@@ -1008,7 +1019,102 @@ class QuorumHandlerLike(Protocol[LinkT_contra]):
 
     @property
     def success(self) -> MessageLike: ...
+    def store_for(self, name: str, view: int, size: int, now_ms: int) -> object | None: ...
     def write_packed(self, link: LinkT_contra, payload: bytes, now_ms: int) -> MessageLike | Awaitable[MessageLike] | None: ...
+
+
+class LeaseLike(Protocol):
+    """A node's lease for its quorum stores."""
+
+    @property
+    def until(self) -> float: ...
+
+
+class HandoverPauseLike(Protocol):
+    """The pause before a planned change of primaries."""
+
+    @property
+    def requests(self) -> dict[int, Any]: ...
+
+
+class QuorumNodeLike(Protocol):
+    """The quorum stores of a node."""
+
+    @property
+    def version(self) -> int: ...
+    @property
+    def lease(self) -> LeaseLike: ...
+    @property
+    def pause(self) -> HandoverPauseLike: ...
+
+
+class WriteGroupLike(Protocol):
+    """Changed keys that are acknowledged together."""
+
+    @property
+    def keys(self) -> set[bytes]: ...
+
+
+class PendingWritesLike(Protocol):
+    """The changes of a quorum store that have not reached a majority."""
+
+    @property
+    def count(self) -> int: ...
+    @property
+    def is_full(self) -> bool: ...
+    @property
+    def groups(self) -> Collection[WriteGroupLike]: ...
+    def hold(
+        self, keys: Iterable[tuple[int, bytes]], token: object, deadline: float, names: Collection[bytes], *, wrote: bool
+    ) -> bool: ...
+
+
+class GroupWriterLike(Protocol):
+    """Tracks the groups of a quorum store's primary."""
+
+    def track(self, keys: Iterable[bytes]) -> WriteGroupLike: ...
+    def on_majority(self, group: Any) -> None: ...
+    def on_failure(self, group: Any, feed: Any, keys: Iterable[bytes], response: object) -> None: ...
+
+
+class QuorumPrimaryLike(Protocol):
+    """A node's primary role in a quorum store."""
+
+    @property
+    def store(self) -> Any: ...
+    @property
+    def epochs(self) -> dict[int, Any]: ...
+    @property
+    def pending(self) -> PendingWritesLike: ...
+    @property
+    def groups(self) -> GroupWriterLike: ...
+
+
+class OutboxLike(Protocol):
+    """The keys that are queued for a replica."""
+
+    @property
+    def count(self) -> int: ...
+
+
+class QuorumWindowLike(Protocol):
+    """The messages in flight to one replica of a quorum store."""
+
+    @property
+    def requests(self) -> Sized: ...
+    def add(self, number: int, request: GroupRequest) -> None: ...
+    def pop(self, number: int) -> object: ...
+
+
+class QuorumFeedLike(Protocol):
+    """Sends a quorum store's changes to one replica."""
+
+    @property
+    def outbox(self) -> OutboxLike: ...
+    @property
+    def refused(self) -> bool: ...
+    @property
+    def window(self) -> QuorumWindowLike: ...
 
 
 class ReplicateHandlerLike(Protocol[StoreT, LinkT_contra]):
@@ -1060,7 +1166,8 @@ class ChangesLike(Protocol):
     """Dispatches the changes of all stores."""
 
     @property
-    def plans(self) -> dict[Table, ReplicationPlan]: ...
+    def plans(self) -> dict[Any, Any]: ...
+    def is_sole_reader(self, sink: Any, store: Any) -> bool: ...
     def script_suspended(self) -> bool: ...
 
 

@@ -55,6 +55,10 @@ class QuorumFastPath(ABC):
 
     success: Any  # the response if all records were stored
 
+    def store_for(self, name: str, view: int, size: int, now_ms: int) -> Any:
+        """Return the store if the core may apply ``size`` bytes of records and respond; None to get them in `write_packed`."""
+        return None
+
     @abstractmethod
     def write_packed(self, link: Any, payload: bytes, now_ms: int) -> Any:
         """Return the response to a message's payload, or None, with nothing done, if the message must go to ``handle``."""

@@ -88,17 +88,21 @@ class ReplicaAcks(WriteHistory):
             self._anti_entropy.resync_if_lacking(peer.node_id)
         watches = self._send_changes()
         in_sync: frozenset[int] = frozenset()
+        count, has_ended = 0, False
 
         def is_decided() -> bool:
-            nonlocal in_sync
+            nonlocal in_sync, count, has_ended
             in_sync, is_final = self._acknowledged(store, watches)
-            return is_final or self._min_replicas(store, in_sync) >= wanted
+            count = self._min_replicas(store, in_sync)
+            has_ended = is_final or count >= wanted
+            return has_ended
 
         def on_end() -> None:
-            # An earlier callback, or the time until the timeout, may have changed the result.
-            is_decided()
+            if not has_ended:
+                # The result may have changed before the timeout.
+                is_decided()
             if confirm is None:
-                done(self._min_replicas(store, in_sync))
+                done(count)
                 return
             # A node that reconnects meanwhile may have restarted without the writes.
             links = [(each.peer, each.peer.link) for each in watches]
@@ -124,8 +128,8 @@ class ReplicaAcks(WriteHistory):
         return are_acknowledged
 
     def _send_changes(self) -> list[AckWatch]:
-        self._replicator.request_acks()
-        return [AckWatch(peer) for peer in self._replicator.peers.values()]
+        planned = self._replicator.request_acks()
+        return [AckWatch(peer, is_planned=peer.node_id in planned) for peer in self._replicator.peers.values()]
 
     def _acknowledged(self, store: Any, watches: Sequence[AckWatch]) -> tuple[frozenset[int], bool]:
         """Return the members that have all watched writes to a store, and whether no further member can be expected to."""

@@ -35,6 +35,8 @@ cdef class Engine:
     # The primary of each slot for batched forwarding (None until needed), and the batch in flight.
     cdef tuple primaries
     cdef PendingBatch pending
+    # On a quorum store, the plan under which `primaries` was looked up.
+    cdef QuorumPlan quorum_plan
     # The user's mask from `SharedState.allowed_by` and allowed key prefixes. `allows` is NULL for an unrestricted user.
     cdef object permissions, grants, allowed
     cdef const uint8_t* allows
@@ -1037,7 +1039,7 @@ cdef inline int run_in_core(Engine engine, Request* request, int count, OutputBu
     elif engine.core.runs_scripts[request.op] and not engine.listens:
         # A subscriber's own messages must precede the reply, which only Python ensures.
         ran = run_scripts(engine, request, count, out)
-    elif engine.execute(request, out):
+    elif engine.execute(request, out) or (request.op == engine.core.wait_op and reply_to_wait(engine, request, out)):
         engine.core.ran[engine.core.ran_count] = request.op
         engine.core.ran_count += 1
         engine.last_op = request.op

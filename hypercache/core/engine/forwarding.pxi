@@ -528,8 +528,10 @@ cdef inline bint find_primaries(Engine engine, Request* first, bint guarded) exc
     if guarded:
         if not is_on_one_key(engine, first):
             return False
-        engine.refresh_owned_slots()
-        engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
+        if not engine.primaries or engine.quorum_plan is None or engine.router.halted or not engine.quorum_plan.admits():
+            engine.refresh_owned_slots()
+            engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
+            engine.quorum_plan = engine.table.quorum_plan
     elif engine.clustered:
         return False
     elif engine.primaries is None:

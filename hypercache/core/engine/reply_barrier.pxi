@@ -23,10 +23,13 @@ cdef class BarrierBatch:
     # The slots that this node served when the commands ran.
     cdef object owned
     cdef list entries, requests, slots
+    # The quorum store's plan when the commands ran, or None; and with a plan, their keys.
+    cdef QuorumPlan plan
+    cdef list keys
     cdef int resp
     cdef size_t size
     # `is_answered`: there is nothing to wait for, and `released` is to be called with `outcome`.
-    cdef bint is_submitted, is_answered
+    cdef bint has_write, is_submitted, is_answered
     cdef object outcome
 
     def __cinit__(self, PendingBatch pending, ForwardQueue queue):
@@ -35,6 +38,7 @@ cdef class BarrierBatch:
         self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
         self.resp = 3 if engine.resp3 else 2
         self.entries, self.requests, self.slots = [], [], []
+        self.plan, self.keys = engine.table.quorum_plan, []
         pending.missing += 1
         queue.barrier_batches.append(self)
         engine.core.forward_queue = queue
@@ -43,14 +47,25 @@ cdef class BarrierBatch:
         self.entries.append(self.pending.engine.core.entries[request.op])
         self.requests.append(arguments)
         self.slots.append(request.slot)
+        self.has_write = self.has_write or self.pending.engine.core.writes[request.op]
+        if self.plan is not None:
+            self.keys.append(sole_key(self.pending.engine, request))
         self.size += request.end - request.begin
         return 0
+
+    cdef inline bint is_mergeable(self) except -1:
+        """Return whether the batch may be submitted together with those of other connections."""
+        if self.log is not None:
+            return self.pending.writes
+        return self.has_write and self.plan is not None and self.size <= MERGED_WRITES_BYTES
 
     cdef int hand_in(self) except -1:
         """Have the barrier hold the replies, or submit the commands to the log. No connection resumes meanwhile."""
         self.is_submitted = True
         try:
             if self.log is None:
+                if self.plan is not None:
+                    self.plan.send_journal()
                 # The barrier does not track the changes of a slot that this node has lost since.
                 if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
                     self.outcome = _LOST_WRITE if self.pending.writes else _LOST_READ
@@ -129,7 +144,10 @@ cdef class BarrierBatch:
 
 @cython.final
 cdef class MergedWrites:
-    """Writes of several connections, proposed as one unit: a unit costs each member more than a SET does."""
+    """Writes of several connections that are proposed as one unit, or wait for a quorum as one reply.
+
+    A unit costs each member more than a SET does, and so does a held reply.
+    """
 
     cdef list batches
     cdef size_t size
@@ -145,31 +163,41 @@ cdef class MergedWrites:
 
     cdef bint can_merge(self, BarrierBatch batch) except -1:
         cdef BarrierBatch first = self.batches[0]
-        return batch.log is first.log and batch.resp == first.resp and self.size + batch.size <= MERGED_WRITES_BYTES
+        if batch.log is not first.log or batch.plan is not first.plan:
+            return False
+        return batch.resp == first.resp and self.size + batch.size <= MERGED_WRITES_BYTES
 
     cdef int hand_in(self) except -1:
         cdef BarrierBatch batch = self.batches[0]
         cdef list requests = []
-        if len(self.batches) == 1:
-            return batch.hand_in()
-        for batch in self.batches:
-            requests += batch.requests
         try:
-            batch.log.write(batch.resp, requests, self.applied, len(self.batches))
+            if batch.log is None and batch.plan.hold(self):
+                return 0
+            if batch.log is not None and len(self.batches) > 1:
+                for batch in self.batches:
+                    requests += batch.requests
+                batch.log.write(batch.resp, requests, self.applied, len(self.batches))
+                return 0
         except Exception as failure:
             for batch in self.batches:
                 batch.fail(failure)
+            return 0
+        for batch in self.batches:
+            batch.hand_in()
         return 0
 
     def applied(self, outcome):
-        """Complete the batches with one reply per command, or with one error text for all."""
+        """Complete the batches with one reply per command, with one error text for all, or with None to keep their replies."""
         cdef BarrierBatch batch
         cdef Py_ssize_t pos = 0
         error = None
         for batch in self.batches:
             pos += len(batch.requests)
             try:
-                batch.applied(outcome if type(outcome) is str else outcome[pos - len(batch.requests) : pos])
+                if outcome is None:
+                    batch.end()
+                else:
+                    batch.applied(outcome if type(outcome) is str else outcome[pos - len(batch.requests) : pos])
             except Exception as failure:
                 # One connection's bug must not leave the others without replies.
                 error = failure
@@ -178,11 +206,13 @@ cdef class MergedWrites:
 
 
 cdef BarrierBatch add_to_barrier(PendingBatch pending, BarrierBatch batch, ForwardQueue queue, Request* requests, int count):
-    """Add local commands that have just run to a batch, creating it if necessary. Reads of a settled store need no barrier."""
+    """Add local commands that have just run to a batch, creating it if necessary. Reads of settled keys need no barrier."""
     cdef Engine engine = pending.engine
+    cdef QuorumPlan plan = engine.table.quorum_plan
     cdef int i
-    if not pending.writes and engine.router.is_settled(engine.store):
-        return batch
+    if not pending.writes:
+        if engine.router.is_settled(engine.store) if plan is None else plan.may_reveal(engine, requests, count):
+            return batch
     if batch is None:
         batch = BarrierBatch(pending, queue)
     for i in range(count):
@@ -207,7 +237,7 @@ cdef int submit_all(list batches) except -1:
         batch = batches[pos] if pos < len(batches) else None
         if batch is not None and (batch.is_submitted or not batch.pending.since_ns):
             pos += 1
-        elif batch is not None and (batch.log is None or not batch.pending.writes):
+        elif batch is not None and not batch.is_mergeable():
             batch.hand_in()
         elif batch is not None and (joint is None or joint.can_merge(batch)):
             joint = joint or MergedWrites()
@@ -271,7 +301,7 @@ cdef bint is_admitted(Engine engine, log, Request* request, list arguments) exce
     """Return whether a log accepts a command. The result for one simple SET is reused for the whole round."""
     cdef ForwardQueue queue = engine.router.forward_queue
     cdef bint is_plain = request.op == SET and request.count == 3
-    if is_plain and queue.admitting is log:
+    if request.op == GET or (is_plain and queue.admitting is log):
         return True
     entry = engine.core.entries[request.op]
     if engine.core.writes[request.op] and (not entry.logged or entry.name == "restore"):

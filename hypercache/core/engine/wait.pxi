@@ -8,6 +8,7 @@
 #
 # Without a sufficient count, WAIT sends queries of its own. So the count is simply dropped after anything unusual.
 
+from hypercache.errors import CommandError
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 
 cdef int64_t WAIT_RESPONSE_MS = int(WAIT_RESPONSE_SECONDS * 1000)
@@ -144,6 +145,21 @@ cdef ReplicaCount count_for(Engine engine, copies, int64_t replicas, int64_t tim
     queue.replica_counts.append(count)
     engine.core.forward_queue = queue
     return count
+
+
+cdef bint reply_to_wait(Engine engine, Request* request, OutputBuffer* out) except -1:
+    """Reply to a WAIT whose count has arrived. Return False to run the command in Python."""
+    cdef int64_t replicas = 0, timeout_ms = 0
+    if not parse_wait(engine, request, &replicas, &timeout_ms) or engine.scripted or not engine.session.writes.queried_ms:
+        return False
+    engine.report_writes()
+    try:
+        count = engine.core.server.cluster.copies.known(engine.session, replicas)
+    except CommandError:
+        return False
+    if count is not None:
+        add_number(out, c":", count)
+    return count is not None
 
 
 cdef bint parse_wait(Engine engine, Request* request, int64_t* replicas, int64_t* timeout_ms) except -1:

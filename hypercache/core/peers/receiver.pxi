@@ -48,6 +48,8 @@ cdef class PeerConnection(Sender):
     # The executor of the last commands and the target of the last records; None if Python must look them up.
     cdef CommandExecutor executor
     cdef ApplyTarget target
+    # The handler of QuorumWrite; None until it is needed.
+    cdef object quorum_handler
     # The event loop that read the current input; None if Python read it.
     cdef EventLoop loop
     # Maximum accepted payload size by type.
@@ -457,7 +459,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
                 conn.executor = executor
             conn.note_change(engine.table)
         elif channels.sent_count == sent_count and defer_response(conn, executor, frame.exchange, &out):
-            if engine.table.direct:
+            if engine.table.direct or engine.table.quorum_plan is not None:
                 conn.note_change(engine.table)
             else:
                 # The barrier has taken the changes from the journal, but the other sinks may not have ended the iteration.

@@ -87,6 +87,8 @@ cdef class Table:
     cdef public object dirty, received, invalidated, owned
     # Sends the keys in `dirty` to replicas (`peers/change_sender.pxi`), or None.
     cdef public ChangeSender change_sender
+    # Does that for a quorum store (`peers/quorum_sender.pxi`), or None.
+    cdef public QuorumPlan quorum_plan
     cdef object deleted
     # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot

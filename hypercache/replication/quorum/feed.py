@@ -96,6 +96,8 @@ class QuorumFeed:
         outbox: the queued keys, by slot.
         overflowed: whether the outbox has overflowed.
         retry_at: the earliest time of the next send, in seconds on the node's clock.
+        window: the messages in flight, including those of the compiled core.
+        refused: whether the replica has refused the last message, possibly because it is full.
     """
 
     def __init__(self, node_id: int, primary: Primary, limit: int) -> None:
@@ -104,10 +106,9 @@ class QuorumFeed:
         self.retry_at = 0.0
         self._node_id = node_id
         self._primary = primary
-        self._window: SendWindow[_Request] = SendWindow(QUORUM_WINDOW_COUNT)
+        self.window: SendWindow[Any] = SendWindow(QUORUM_WINDOW_COUNT)
         self._numbers = count()
-        # The replica refused the last message, possibly because it is full.
-        self._refused = False
+        self.refused = False
         self._acknowledged = AcknowledgedStamps()
 
     def add(self, slot: int, keys: Mapping[bytes, Change]) -> None:
@@ -117,12 +118,12 @@ class QuorumFeed:
 
     def send(self, now: float) -> None:
         """Send as much as the window and the retry delay allow."""
-        while self.outbox and self._window.is_open and now >= self.retry_at:
+        while self.outbox and self.window.is_open and now >= self.retry_at:
             self._send_next(now)
 
     def is_ready(self, now: float) -> bool:
         """Return True if a message can be sent now, without overtaking queued keys."""
-        return not (self.outbox or self._refused) and self._window.is_open and now >= self.retry_at
+        return not (self.outbox or self.refused) and self.window.is_open and now >= self.retry_at
 
     def send_packed(self, message: PackedWrite, epochs: Callable[[], Mapping[int, Epoch]], done: Callable[[bool], None]) -> None:
         """Send records that bypass the outbox. ``done`` gets whether the replica has stored them all.
@@ -140,15 +141,23 @@ class QuorumFeed:
         if not self._request(message, on_response):
             on_response(None)
 
+    def retry(self, keys: Iterable[bytes], response: object) -> None:
+        """Queue the keys of a message that the compiled core has sent in vain. The next response has the details."""
+        self.refused = isinstance(response, QuorumWritten) and response.status != Status.SUCCESS
+        self.retry_at = self._primary.now() + QUORUM_RETRY_SECONDS
+        for key in keys:
+            if (slot := slot_of(key)) in self._primary.epochs:
+                self.add(slot, {key: COPIED})
+
     # Internals
 
     def _request(self, message: Message, on_response: Callable[[Message | None], None]) -> bool:
         """Send a message within the window. Returns False if the replica is unreachable."""
         number = next(self._numbers)
-        self._window.add(number, _Request(on_response))
-        is_sent = self._primary.request(self._node_id, message, lambda response: self._window.pop(number).on_response(response))
+        self.window.add(number, _Request(on_response))
+        is_sent = self._primary.request(self._node_id, message, lambda response: self.window.pop(number).on_response(response))
         if not is_sent:
-            self._window.pop(number)
+            self.window.pop(number)
         return is_sent
 
     def _send_next(self, now: float) -> None:
@@ -157,7 +166,7 @@ class QuorumFeed:
         changes: list[SentChange] = []
         records: list[QuorumRecord] = []
         size = 0
-        deleted = self._pop_deleted() if self._refused else None
+        deleted = self._pop_deleted() if self.refused else None
         for slot, keys in deleted or self._pop_slots():
             epoch = primary.epochs.get(slot)
             # Leftovers of a former epoch were never acknowledged. If sent during a takeover, they could win by their stamps.
@@ -223,8 +232,8 @@ class QuorumFeed:
 
     def _on_response(self, changes: list[SentChange], response: Message | None) -> None:
         primary = self._primary
-        self._refused = isinstance(response, QuorumWritten) and response.status != Status.SUCCESS
-        if self._refused or not isinstance(response, QuorumWritten):
+        self.refused = isinstance(response, QuorumWritten) and response.status != Status.SUCCESS
+        if self.refused or not isinstance(response, QuorumWritten):
             self.retry_at = primary.now() + QUORUM_RETRY_SECONDS
             self._requeue(changes)
             return

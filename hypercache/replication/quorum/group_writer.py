@@ -1,14 +1,15 @@
 """Replicates the changes of one event loop iteration as a group (docs/internals/quorum.md).
 
 A group is encoded once and acknowledged as a whole, so the primary does almost no work per key. It covers only the plain case.
-Anything else dissolves it: the primary then tracks and sends its keys singly, as if nothing had been sent yet.
+Anything else dissolves it: the primary then tracks and sends its keys singly, as if nothing had been sent yet. While the store has
+a plan (`plans`), the compiled core sends the groups and counts their acks.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.outbox import COPIED
 from hypercache.replication.quorum.model.pending_writes import WriteGroup
@@ -16,8 +17,10 @@ from hypercache.replication.quorum.records import PackedWrite, packed_write
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
+    from hypercache.core._compiled import QuorumPlan
+    from hypercache.replication.quorum.feed import QuorumFeed
     from hypercache.replication.quorum.local_ack import LocalAcks
     from hypercache.replication.quorum.model.takeover import Epoch
     from hypercache.replication.quorum.primary import QuorumPrimary
@@ -26,34 +29,44 @@ if TYPE_CHECKING:
 
 
 class GroupWriter:
-    """The groups of one primary. `dissolve_all` must precede every change of an epoch."""
+    """The groups of one primary. `dissolve_all` must precede every change of an epoch.
+
+    Attributes:
+        plan: the compiled core's snapshot of the epochs, or None; read-only.
+    """
 
     def __init__(self, primary: QuorumPrimary, local_acks: LocalAcks) -> None:
+        self.plan: QuorumPlan | None = None
         self._primary = primary
         self._pending = primary.pending
         self._local_acks = local_acks
-        # The group that has not been sent yet, and its keys. A key that changed twice is listed twice.
+        # The group that has not been sent yet, and its keys in order.
         self._open: WriteGroup | None = None
-        self._keys: defaultdict[Epoch, list[bytes]] = defaultdict(list)
+        self._keys: dict[bytes, None] = {}
         # The last addition to each group that is not on the local disk yet.
         self._unsynced: dict[WriteGroup, object] = {}
         # The groups that were pending at the last tick.
         self._old: list[WriteGroup] = []
 
-    def add(self, keys: Iterable[bytes]) -> None:
+    def set_plan(self, plan: QuorumPlan | None) -> None:
+        """Give the compiled core a plan, or withdraw it."""
+        if plan is not self.plan:
+            table: Any = self._primary.store.table
+            self.plan = table.quorum_plan = plan
+
+    def add(self, keys: Collection[bytes]) -> None:
         """Add changed keys to the open group. Those of slots that are not served, or have one replica, are tracked singly."""
         primary = self._primary
-        epochs, owned, by_epoch = primary.epochs, primary.owned, self._keys
-        served, others = [], []
-        for key in keys:
-            slot = slot_of(key)
-            if owned[slot] and len((epoch := epochs[slot]).acting.active) > 1:
-                by_epoch[epoch].append(key)
-                served.append(key)
-            else:
-                others.append(key)
+        served: dict[bytes, None] = dict.fromkeys(keys)
+        others = []
+        if self.plan is None or not self.plan.covers(keys):
+            epochs, owned = primary.epochs, primary.owned
+            others = [key for key in keys if not (owned[slot := slot_of(key)] and len(epochs[slot].acting.active) > 1)]
+            for key in others:
+                del served[key]
         if served:
             group = self._open = self._open or WriteGroup()
+            self._keys.update(served)
             self._pending.add_to_group(group, served)
             if self._local_acks.waits:
                 group.acks.clear()
@@ -71,10 +84,17 @@ class GroupWriter:
 
     def send(self, now: float) -> None:
         """Send the open group to the replicas that are ready for it, and queue its keys for the others."""
-        primary, group, by_epoch = self._primary, self._open, self._keys
-        if group is None:
-            return
-        self._open, self._keys = None, defaultdict(list)
+        group, keys = self._open, self._keys
+        if group is not None:
+            self._open, self._keys = None, {}
+            if self.plan is None or not self.plan.send(list(keys), group):
+                self._send(group, keys, now)
+
+    def _send(self, group: WriteGroup, keys: Iterable[bytes], now: float) -> None:
+        primary = self._primary
+        by_epoch: defaultdict[Epoch, list[bytes]] = defaultdict(list)
+        for key in keys:
+            by_epoch[primary.epochs[slot_of(key)]].append(key)
         epochs_of: defaultdict[int, list[Epoch]] = defaultdict(list)
         for epoch in by_epoch:
             for node_id in epoch.acting.nodes:
@@ -111,6 +131,22 @@ class GroupWriter:
         else:
             self._dissolve(group)
 
+    def track(self, keys: Iterable[bytes]) -> WriteGroup:
+        """Return a pending group for keys that the compiled core sends straight from the journal."""
+        group = WriteGroup()
+        self._pending.add_to_group(group, keys)
+        return group
+
+    def on_majority(self, group: WriteGroup) -> None:
+        """Release the replies of a group for which the compiled core has counted enough acks, unless it was dissolved."""
+        if group in self._pending.groups:
+            self._primary.release(self._pending.end_group(group))
+
+    def on_failure(self, group: WriteGroup, feed: QuorumFeed, keys: Iterable[bytes], response: object) -> None:
+        """Handle any response to the compiled core but a plain success, or the lack of one."""
+        self._dissolve(group)
+        feed.retry(keys, response)
+
     def tick(self) -> None:
         """Dissolve the groups that have waited since the last tick, so that replicas which got their keys singly count too."""
         old, self._old = self._old, list(self._pending.groups)
@@ -118,13 +154,14 @@ class GroupWriter:
             self._dissolve(group)
 
     def dissolve_all(self) -> None:
-        """Dissolve all pending groups."""
+        """Dissolve all pending groups, and withdraw the plan."""
+        self.set_plan(None)
         for group in list(self._pending.groups):
             self._dissolve(group)
 
     def _dissolve(self, group: WriteGroup) -> None:
         if group is self._open:
-            self._open, self._keys = None, defaultdict(list)
+            self._open, self._keys = None, {}
         if group in self._pending.groups:
             self._unsynced.pop(group, None)
             self._primary.track_singly(sorted(group.keys))
@@ -132,10 +169,7 @@ class GroupWriter:
 
 
 def _keys_of(by_epoch: KeysByEpoch, epochs: Iterable[Epoch]) -> list[bytes]:
-    keys: list[bytes] = []
-    for epoch in epochs:
-        keys += by_epoch[epoch]
-    return list(dict.fromkeys(keys))
+    return [key for epoch in epochs for key in by_epoch[epoch]]
 
 
 def _by_slot(by_epoch: KeysByEpoch) -> dict[int, Epoch]:

@@ -63,6 +63,10 @@ class WriteHandler(QuorumHandler, QuorumFastPath):
     def __init__(self, stores: QuorumStores) -> None:
         super().__init__(stores, QuorumWrite.TYPE, "write")
 
+    def store_for(self, name: str, view: int, size: int, now_ms: int) -> Any:
+        """Return the store if the compiled core may apply a member's records and respond; otherwise None."""
+        return self._stores.store_for(name, view, size, now_ms)
+
     def write_packed(self, link: Any, payload: bytes, now_ms: int) -> Any:
         """Handle a member's message of small records. Returns None for any other."""
         try:

@@ -9,6 +9,7 @@ from twisted.logger import Logger
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.cluster_state.state import Level
+from hypercache.core import COMPILED
 from hypercache.errors import HyperCacheError, RequestError
 from hypercache.levels import QUORUM
 from hypercache.limits import (
@@ -17,6 +18,7 @@ from hypercache.limits import (
     QUORUM_FRAME_SPARE_BYTES,
     QUORUM_HELD_MAX_COUNT,
     QUORUM_HELD_SECONDS,
+    QUORUM_PLAN_SECONDS,
     QUORUM_TICK_SECONDS,
     QUORUM_UNCHECKED_VALUE_BYTES,
     QUORUM_WHOLE_SECONDS,
@@ -32,7 +34,8 @@ from hypercache.replication.quorum.model.leases import Lease
 from hypercache.replication.quorum.model.pending_writes import is_majority
 from hypercache.replication.quorum.model.takeover import SETTLED
 from hypercache.replication.quorum.pause import HandoverPause
-from hypercache.replication.quorum.records import note_deadlines
+from hypercache.replication.quorum.plans import replica_sets
+from hypercache.replication.quorum.records import WRITTEN, deletion_of, note_deadlines
 from hypercache.replication.quorum.store import QuorumStore
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, QuorumPull, QuorumRecords
@@ -45,6 +48,7 @@ if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.changes.outbox import Change
     from hypercache.cluster_state.state import ControlState, StoreDefinition
+    from hypercache.core._compiled import PeerConnection
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.replication.quorum.primary import QuorumPrimary
@@ -52,6 +56,9 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace, Store
     from hypercache.store.replica import Replay
     from hypercache.wire import Message
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 _log = Logger()
 _TIMEOUT_FRACTION: Final = 0.8
@@ -146,6 +153,7 @@ class QuorumStores(Sink):
         """Handle a new cluster state from an entry or snapshot. The ring and the keyspace have already applied it."""
         if state.ring_version == self.version:
             return
+        self._withdraw_plans()
         view = self._ring.committed
         seen = state.ring_version == self.version + 1
         was_registered = self.registered
@@ -322,6 +330,7 @@ class QuorumStores(Sink):
     def drain(self) -> None:
         """Dispatch the stores' journaled changes now."""
         self._changes.drain()
+        self._changes.dispatch_if_changed()
 
     def when_leased(self, done: Callable[[bool], None], deadline: float) -> None:
         """Call ``done`` with True as soon as this node holds a lease, or with False at a deadline in `seconds`."""
@@ -361,6 +370,7 @@ class QuorumStores(Sink):
             self._send()
         # A script may have ended, or a tick may have found that a majority is unreachable.
         self.pause.drained.check_soon()
+        self._make_plans()
 
     # Peer requests
 
@@ -368,6 +378,15 @@ class QuorumStores(Sink):
         """Set the current time, in Unix milliseconds."""
         if self._keyspace.now_ms != now_ms:
             self._keyspace.advance(now_ms)
+
+    def store_for(self, name: str, view: int, size: int, now_ms: int) -> Store | None:
+        """Return the store if ``size`` bytes of its records may be applied and acknowledged at once; None if they need `handle`."""
+        if self._keyspace.now_ms != now_ms:
+            self._keyspace.advance(now_ms)
+        part = self.stores.get(name)
+        if part is None or view != self.version or not self.registered or self.persistence.waits:
+            return None
+        return part.store if self._keyspace.fits_without_eviction(part.store, 2 * size) else None
 
     def handle(self, name: str, node_id: int, message: Any) -> Any:
         """Handle a peer's message under the ring version that it names, deferring it until this node has applied that version.
@@ -423,7 +442,10 @@ class QuorumStores(Sink):
         now = self.seconds()
         self._check_links()
         self._update_tombstone_collection(now)
-        self.has_majorities, cut_off = self._reach()
+        has_majorities, cut_off = self._reach()
+        if has_majorities != self.has_majorities:
+            self.has_majorities = has_majorities
+            self._withdraw_plans()
         if not cut_off:
             self._cut_off_since = None
         elif self._cut_off_since is None:
@@ -436,6 +458,29 @@ class QuorumStores(Sink):
             store.replica.resume()
         self._changes.schedule_dispatch()
         self._send()
+
+    def _make_plans(self) -> None:
+        """Give the compiled core a plan for each store that has none and is served. Python serves those that wait for the disk."""
+        for store in self.stores.values():
+            primary = store.primary
+            table: Any = store.store.table
+            if primary.groups.plan is not None or not COMPILED or type(table) is not _compiled.Table:
+                continue
+            if self.seconds() >= store.plan_at and self.registered and not self.persistence.waits and 1 not in primary.unserved:
+                store.plan_at = self.seconds() + QUORUM_PLAN_SECONDS
+                sets, timeout = replica_sets(primary, self._connection_to), self._timeout * _TIMEOUT_FRACTION
+                primary.groups.set_plan(
+                    _compiled.QuorumPlan(self, primary, self._changes, sets, deletion_of, WRITTEN, self._clock.seconds, timeout)
+                )
+
+    def _withdraw_plans(self) -> None:
+        for store in self.stores.values():
+            store.primary.groups.set_plan(None)
+
+    def _connection_to(self, node_id: int) -> PeerConnection | None:
+        """Return the connection on which the compiled core may send to a node's latest known boot."""
+        link = self._link_to(node_id)
+        return None if link is None or not self.is_linked(node_id) or link.factory.settings.batch.delay else link.conn
 
     def _reach(self) -> tuple[bool, bool]:
         """Return whether this node reaches every slot's majority, and whether others could serve a slot where it does not."""
@@ -467,6 +512,7 @@ class QuorumStores(Sink):
             before = self._links.get(node_id)
             if link is before:
                 continue
+            self._withdraw_plans()
             if link is None:
                 del self._links[node_id]
                 continue

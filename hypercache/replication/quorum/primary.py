@@ -64,6 +64,7 @@ class QuorumPrimary:
         unserved: 1 for each primary slot that is not being served. Modified in place.
         takeovers: number of slots taken over so far.
         released: called after held replies have been sent or failed.
+        groups: sends the changes in the plain case.
         comparer, puller, syncing: the exchanges with replicas.
     """
 
@@ -86,7 +87,7 @@ class QuorumPrimary:
         self._local_acks = LocalAcks(node)
         self._outbox_max = outbox_max
         self._feeds: dict[int, QuorumFeed] = {}
-        self._groups = GroupWriter(self, self._local_acks)
+        self.groups = GroupWriter(self, self._local_acks)
         # Cache of encoded records that the feeds share during one `send`.
         self._record_cache: dict[bytes, tuple[SentChange, QuorumRecord]] = {}
         # The epochs that need a `tick`, and when.
@@ -119,7 +120,7 @@ class QuorumPrimary:
 
     def begin(self, slots: Iterable[int], acting: Acting, *, until: float, former: tuple[int, int] | None) -> None:
         """Start taking over slots as their primary (`hypercache.replication.quorum.model.takeover.Epoch`)."""
-        self._groups.dissolve_all()
+        self.groups.dissolve_all()
         by_epoch: dict[int, list[int]] = {}
         for slot in slots:
             by_epoch.setdefault(self._synced.epoch_of(slot), []).append(slot)
@@ -132,7 +133,7 @@ class QuorumPrimary:
 
     def continue_epoch(self, epoch: Epoch, slots: Collection[int], acting: Acting) -> None:
         """Remain the primary of slots of one epoch in a new view, possibly with new replica lists."""
-        self._groups.dissolve_all()
+        self.groups.dissolve_all()
         group = self._split(epoch, slots)
         self._tick_at[group] = group.due
         self._execute(group, group.changed(acting))
@@ -143,7 +144,7 @@ class QuorumPrimary:
         removed = set(slots)
         if not removed:
             return
-        self._groups.dissolve_all()
+        self.groups.dissolve_all()
         for epoch in self.epoch_groups.end(removed):
             self._tick_at.pop(epoch, None)
         for slot in removed:
@@ -169,7 +170,7 @@ class QuorumPrimary:
             slots: the slots.
             event: applies the event to the given epoch and returns the effects.
         """
-        self._groups.dissolve_all()
+        self.groups.dissolve_all()
         group = self._split(epoch, slots)
         counted = len(group.quorum.in_sync), group.quorum.planned
         self._execute(group, event(group))
@@ -271,9 +272,9 @@ class QuorumPrimary:
         for key in store.due_keys(QUORUM_EXPIRE_COUNT):
             store.delete_expired(key)
         store.expire_fields(QUORUM_EXPIRE_COUNT)
-        self._groups.tick()
+        self.groups.tick()
         for epoch in [epoch for epoch, due in self._tick_at.items() if due <= now]:
-            self._groups.dissolve_all()
+            self.groups.dissolve_all()
             self._execute(epoch, epoch.tick(now))
             if self._is_quiet(epoch):
                 del self._tick_at[epoch]
@@ -293,7 +294,7 @@ class QuorumPrimary:
     def send(self) -> None:
         """Send the messages queued in this reactor iteration."""
         now = self.now()
-        self._groups.send(now)
+        self.groups.send(now)
         self._local_acks.wait()
         self.comparer.send()
         self.puller.send()
@@ -313,9 +314,9 @@ class QuorumPrimary:
 
     # Changes
 
-    def changed(self, keys: Iterable[bytes]) -> None:
+    def changed(self, keys: Collection[bytes]) -> None:
         """Queue local changes for the replicas, and mark them pending until a majority has them."""
-        self._groups.add(keys)
+        self.groups.add(keys)
         self.schedule_send()
         # Wait now, so that the upcoming disk write covers these changes.
         self._local_acks.wait()

@@ -70,7 +70,7 @@ def packed_write(view: int, store: Store, keys: list[bytes]) -> PackedWrite | No
     """Return one message with the current state of changed keys, or None if a value is large or the message would be."""
     payload = None
     if COMPILED:
-        payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, DELTA_VALUE_MIN_BYTES, _deletion_of)
+        payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, DELTA_VALUE_MIN_BYTES, deletion_of)
     elif not any(map(store.is_large, keys)) and sum(map(store.table.size_of, keys)) < _PACKED_MAX_BYTES:
         for key in keys:
             stamp_of_change(store, key)
@@ -78,7 +78,8 @@ def packed_write(view: int, store: Store, keys: list[bytes]) -> PackedWrite | No
     return None if payload is None else PackedWrite(view, len(keys), store.name, payload[_BATCH_HEAD_BYTES:])
 
 
-def _deletion_of(store: Store, key: bytes, change: None) -> tuple[int, bool]:
+def deletion_of(store: Store, key: bytes, change: None) -> tuple[int, bool]:
+    """Return the stamp of a missing key for the compiled encoder, and that it was not evicted."""
     return stamp_of_change(store, key), False
 
 

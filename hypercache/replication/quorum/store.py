@@ -58,6 +58,7 @@ class QuorumStore:
     Attributes:
         synced: the synced epochs of this node's records.
         primary, replica: the two roles.
+        plan_at: the earliest time for the compiled core's next plan, in seconds.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class QuorumStore:
         self.synced = SlotViews()
         self.primary = QuorumPrimary(node, store, self.synced, outbox_max=outbox_max)
         self.replica = QuorumReplica(node, keyspace, store, self.synced)
+        self.plan_at = 0.0
         self._node = node
         self._lease = lease
         self._view: View | None = None

@@ -80,10 +80,13 @@ class PeerFeed:
         if self.link is not None and isinstance(self.feed, UnitFeed):
             self.feed.want_unit()
 
-    def request_acks(self) -> None:
-        """Ask the member to acknowledge at once what is in flight or queued. It would otherwise batch its acks."""
+    def request_acks(self, *, is_planned: bool = False) -> None:
+        """Ask the member to acknowledge at once what is in flight or queued. It would otherwise batch its acks.
+
+        ``is_planned`` means that the member is in a valid plan of the compiled core, which implies `is_steady`.
+        """
         window = self.feed.window
-        if self.is_steady:
+        if is_planned or self.is_steady:
             if window.requests:
                 assert self.link is not None
                 self.link.conn.request_acks(next(iter(window.requests.values())).store, window.last_sent)
@@ -229,14 +232,18 @@ class PeerFeed:
 
 
 class AckWatch:
-    """Tracks whether a member has acknowledged everything that was queued for it at one point in time."""
+    """Tracks whether a member has acknowledged everything that was queued for it at one point in time.
+
+    ``is_planned`` is as for `PeerFeed.request_acks`: nothing is queued for such a member.
+    """
 
     __slots__ = ("_failures", "_in_flight", "peer")
 
-    def __init__(self, peer: PeerFeed) -> None:
+    def __init__(self, peer: PeerFeed, *, is_planned: bool = False) -> None:
+        feed = peer.feed
         self.peer = peer
-        self._in_flight: frozenset[int] | None = None
-        self._failures = 0
+        self._in_flight = frozenset(feed.window.requests) if is_planned and not feed.overflowed else None
+        self._failures = feed.failures
 
     def is_in_sync(self) -> bool:
         """Return True once it has."""

@@ -319,8 +319,11 @@ class RingReplicator(Sink):
         self.progress.wait(lambda: all(peer.link is None or peer.feed.is_in_sync for peer in peers), lambda: in_sync.callback(None))
         return in_sync
 
-    def request_acks(self) -> None:
-        """Send or queue all changes so far, and ask the members to acknowledge them at once. No command may be in progress."""
+    def request_acks(self) -> Container[int]:
+        """Send or queue all changes so far, and ask the members to acknowledge them at once. No command may be in progress.
+
+        Returns members that are in a valid plan of the compiled core.
+        """
         for store in self._keyspace.stores.values() if self._sender is not None else ():
             table: Any = store.table
             if store.dirty and type(table) is _compiled.Table:
@@ -330,8 +333,10 @@ class RingReplicator(Sink):
             self.changes.schedule_dispatch()
             if self._collected:
                 self._send_collected(requests_acks=True)
+        planned: Container[int] = next(iter(self._plans.values())).senders if self._plans else ()
         for peer in self._peers.values():
-            peer.request_acks()
+            peer.request_acks(is_planned=peer.node_id in planned)
+        return planned
 
     # Anti-entropy
 
@@ -379,6 +384,10 @@ class RingReplicator(Sink):
         return {name: store for name, store in self._keyspace.stores.items() if store.level != QUORUM}
 
     # Changes
+
+    def wants_changes(self, store: Store) -> bool:
+        """Return False for quorum stores (`Sink`)."""
+        return store.level != QUORUM
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Collect changed keys (`Sink`). A transaction may still be running, so they are sent at the end of the iteration."""

@@ -30,6 +30,9 @@ def cluster(net: Network) -> QuorumGroup:
 def withhold(primary: QuorumNode, *replicas: QuorumNode) -> list[Any]:
     """Keep the primary's writes from some replicas. Return the list that receives the requests' arguments."""
     withheld: list[Any] = []
+    # The compiled core would bypass `request`. `test_plans` covers it.
+    primary.quorum._make_plans = lambda: None
+    primary.part.primary.groups.set_plan(None)
     ask, ids = primary.part.primary.request, [node.id for node in replicas]
 
     def filtered(node_id: int, message: Any, sink: Any) -> bool:

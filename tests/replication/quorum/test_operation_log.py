@@ -124,7 +124,7 @@ def test_large_value_gets_a_longer_quorum_timeout(cluster: QuorumGroup, command:
         # Block both replication and background sync to the replicas.
         for message_type in (QuorumWrite.TYPE, QuorumCompare.TYPE):
             handler: Any = node.peers.router.handler_for(message_type)
-            handler.handle = handler.write_packed = lambda *_: None
+            handler.handle = handler.write_packed = handler.store_for = lambda *_: None
     clients[1].send(command, "l{k}", bytes(3 * MIB) if command == "set" else "m{k}")
     cluster.net.run(0.01)
     clients[0].send("set", "k", "short")

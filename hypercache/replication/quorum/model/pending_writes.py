@@ -242,14 +242,14 @@ class PendingWrites:
         group.acks[node] = 1
         if group not in self.groups or not group.is_reached_by(group.acks):
             return []
-        return self._end_group(group)
+        return self.end_group(group)
 
     def dissolve(self, group: WriteGroup, slot_of: Callable[[bytes], int]) -> None:
         """Make a group's waiters wait for its single keys, which the caller has made pending with `write`."""
         for waiter, keys in group.waiting:
             if waiter.left:
                 self._attach(waiter, [(slot_of(key), key) for key in keys if key in group.keys])
-        released = self._end_group(group)
+        released = self.end_group(group)
         assert not released, "each waiter has a pending key"
 
     def close_groups(self) -> list[Overdue]:
@@ -259,7 +259,8 @@ class PendingWrites:
         sequences = {waiter.sequence for group in groups for waiter, _ in group.waiting if waiter.left}
         return [self._time_out(sequence) for sequence in sorted(sequences)]
 
-    def _end_group(self, group: WriteGroup) -> list[object]:
+    def end_group(self, group: WriteGroup) -> list[object]:
+        """Remove a pending group. Returns the tokens of the waiters that wait for nothing else."""
         del self.groups[group]
         self.count -= len(group.keys)
         done: list[_Waiter] = []

@@ -148,7 +148,7 @@ class WaitService:
         self._retries: list[tuple[_Query, _Waiter]] = []
 
     def known(self, session: Session, wanted: int = _ALL) -> int | None:
-        """Return the replica count for a client's writes if it needs no query, otherwise None. Call it once per WAIT.
+        """Return the replica count for a client's writes if it needs no query, otherwise None; `wait` must then follow.
 
         Raises CommandError if they may be lost.
         """
@@ -159,7 +159,6 @@ class WaitService:
         if writes.store != store.name:
             _change_store(session)
         since_ms = session.copied_ms
-        has_new, writes.has_new = writes.has_new, False
         most, has_changed = written.most(store), written.has_changed(since_ms)
         # It is unknown whether a lost node replicated the writes that it accepted.
         if not most or (has_changed and written.may_have_lost(store, since_ms)):
@@ -170,13 +169,13 @@ class WaitService:
             raise CommandError(_DOUBTFUL_ERROR)
         else:
             needed = max(1, min(wanted, most))
-            if has_changed or not has_new or writes.copies.get(OTHERS, needed) < needed or written.is_fenced(store):
+            if has_changed or not writes.has_new or writes.copies.get(OTHERS, needed) < needed or written.is_fenced(store):
                 writes.cover(self._writers(store, since_ms))
             count = min(writes.copies.values())
             if count < needed:
                 return None
             writes.unconfirmed.pop(store.name, None)
-        session.copied_ms, writes.queried_ms = store.now_ms, 0
+        session.copied_ms, writes.queried_ms, writes.has_new = store.now_ms, 0, False
         return count
 
     def check_durable(self, session: Session) -> None:
@@ -193,7 +192,7 @@ class WaitService:
         since_ms = session.synced_ms if durable else session.copied_ms
         _set_since(session, store.now_ms, durable=durable)
         if not durable:
-            queried_ms, writes.queried_ms = writes.queried_ms, 0
+            queried_ms, writes.queried_ms, writes.has_new = writes.queried_ms, 0, False
         waiter = _Waiter(session, since_ms, self._clock.seconds() + timeout_ms / 1000 if timeout_ms else inf, done)
         if queried_ms:
             waiter.deadline -= max(0, store.now_ms - queried_ms) / 1000
