@@ -11,14 +11,15 @@ from hypercache.testing.cluster.quorum_scenarios import scripted, simulate_data
 from hypercache.testing.raft.simulation import SimulationError
 from hypercache.testing.sim.seeds import discard_logs
 
-from .quorum_mutants import MUTANTS, SCRIPT_OF
+from .quorum_mutants import MUTANTS, NO_SYNC, SCRIPT_OF
 
 
 def violation(name: str) -> str:
     """Run a script, or a mutant under its script."""
+    script = SCRIPT_OF.get(name, name)
     with MUTANTS.get(name, nullcontext)():
         try:
-            simulate_data(0, scenario=scripted(SCRIPT_OF.get(name, name)), traced=True)
+            simulate_data(0, scenario=scripted(script.removesuffix(NO_SYNC), syncs=not script.endswith(NO_SYNC)), traced=True)
         except SimulationError as error:
             return str(error)
     return ""

@@ -8,7 +8,7 @@ import pytest
 
 from hypercache.testing.cluster.scripts import SCRIPTS
 
-from .quorum_mutants import MUTANTS
+from .quorum_mutants import MUTANTS, NO_SYNC
 from .subprocesses import run_module
 
 SEEDS = 200
@@ -34,8 +34,9 @@ def test_a_flush_does_not_end_the_wait_for_a_lease_and_a_stale_read_is_reported(
 
 
 @pytest.mark.deterministic
-def test_invariants_hold_under_every_script() -> None:
-    assert violations(*SCRIPTS) == {}
+@pytest.mark.parametrize("suffix", ["", NO_SYNC])
+def test_invariants_hold_under_every_script(suffix: str) -> None:
+    assert violations(*(name + suffix for name in SCRIPTS)) == {}
 
 
 @pytest.mark.deterministic

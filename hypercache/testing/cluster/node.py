@@ -43,6 +43,7 @@ class SimulatedNode:
         self._world = world
         quorum: Any = self.sharding.quorum
         self._handle, quorum.handle = quorum.handle, self._handle_with_faults
+        self._store_for, quorum.store_for = quorum.store_for, self._store_unless_faults
 
     def now_ms(self) -> int:
         """Return its time in Unix milliseconds."""
@@ -72,6 +73,12 @@ class SimulatedNode:
     def client(self, done: Callable[[Any], None], *, clustered: bool = False, store: Store | None = None) -> Connection:
         """Return a new client connection. ``done`` gets each reply, or an exception for an error reply."""
         return Connection(self, self._clock, done, clustered=clustered, store=store)
+
+    def _store_unless_faults(self, name: str, view: int, size: int, now_ms: int) -> Any:
+        """Let the compiled core apply a quorum write, unless a fault of `_handle_with_faults` may concern it."""
+        world = self._world
+        has_faults = world.loss or world.duplication or any(receiver == self._host.number for _, receiver, _ in world.stalled)
+        return None if has_faults else self._store_for(name, view, size, now_ms)
 
     def _handle_with_faults(self, kind: str, sender: int, message: Any) -> Any:
         """Handle a request for a quorum store, which may be dropped or duplicated. A duplicate arrives after later requests."""

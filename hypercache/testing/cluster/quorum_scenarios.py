@@ -31,8 +31,8 @@ def data_scenario_of(seed: int) -> ClusterScenario:
     return (mixed, scripts, failovers, leases, plans, forgetting, outages, emptying)[seed % 8](seed)
 
 
-def scripted(name: str, clients: int = 0) -> ClusterScenario:
-    """One fault script, with clients on other keys of its slot."""
+def scripted(name: str, clients: int = 0, *, syncs: bool = True) -> ClusterScenario:
+    """One fault script, with clients on other keys of its slot. Without ``syncs``, the compiled core serves the steady state."""
     script = SCRIPTS[name]
     return ClusterScenario(
         weights=(128,) * script.nodes,
@@ -41,7 +41,7 @@ def scripted(name: str, clients: int = 0) -> ClusterScenario:
         quorum_replicas=script.replicas,
         script=script.run,
         skew=SKEW_SECONDS,
-        sync_seconds=0.01,
+        sync_seconds=0.01 if syncs else 0.0,
         clients=clients,
         keys=2,
         ttl=0.0,
@@ -50,7 +50,8 @@ def scripted(name: str, clients: int = 0) -> ClusterScenario:
 
 def scripts(seed: int) -> ClusterScenario:
     """A random fault script under load."""
-    return scripted(random.Random(seed).choice(list(SCRIPTS)), clients=4)
+    rng = random.Random(seed)
+    return scripted(rng.choice(list(SCRIPTS)), clients=4, syncs=rng.random() < 0.5)
 
 
 def mixed(seed: int) -> ClusterScenario:
