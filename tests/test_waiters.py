@@ -26,6 +26,16 @@ def test_conditions_are_evaluated_only_by_checks_and_wake_in_order():
     assert woken == ["a", "c"]
 
 
+def test_a_condition_is_evaluated_after_the_earlier_callbacks():
+    met, woken = [], []
+    waiters = Waiters(Clock())
+    waiters.wait(lambda: met, met.clear)
+    waiters.wait(lambda: met, lambda: woken.append("b"))
+    met.append(True)
+    waiters.check()
+    assert (woken, len(waiters.waiting)) == ([], 1)
+
+
 def test_check_soon_wakes_after_its_caller_has_returned():
     clock, met, woken = Clock(), [], []
     waiters = Waiters(clock)

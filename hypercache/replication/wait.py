@@ -128,8 +128,8 @@ class ReplicaAcks(WriteHistory):
         return are_acknowledged
 
     def _send_changes(self) -> list[AckWatch]:
-        planned = self._replicator.request_acks()
-        return [AckWatch(peer, is_planned=peer.node_id in planned) for peer in self._replicator.peers.values()]
+        self._replicator.request_acks()
+        return [AckWatch(peer) for peer in self._replicator.peers.values()]
 
     def _acknowledged(self, store: Any, watches: Sequence[AckWatch]) -> tuple[frozenset[int], bool]:
         """Return the members that have all watched writes to a store, and whether no further member can be expected to."""

@@ -159,6 +159,15 @@ def test_a_pipelined_wait_ends_at_its_timeout(cluster, timeout_ms):
     assert replies[1] in (0, 1)
 
 
+@needs_core
+@pytest.mark.parametrize("primary", [1, 2])
+def test_a_pipelined_wait_does_not_run_the_python_command(cluster, primary, monkeypatch):
+    client, commands = cluster.client(1), [("SET", cluster.key_of(primary), 1), ("WAIT", 2, 0)]
+    assert ask_all(cluster, client, *commands) == [b"OK", 2]
+    monkeypatch.delattr("hypercache.resp.commands.cluster.wait._parse_timeout")
+    assert ask_all(cluster, client, *commands) == [b"OK", 2]
+
+
 def test_wait_is_woken_by_an_ack_that_it_has_requested(cluster):
     client = cluster.client(1)
     replicator = cluster.node(1).sharding.replication.replicator

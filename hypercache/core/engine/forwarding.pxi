@@ -61,6 +61,8 @@ cdef class ForwardQueue:
     cdef list barrier_batches
     # The counts that clients of this round wait for (`wait.pxi`).
     cdef list replica_counts
+    # The connections with a batch that waits for the changes which these send, so that both share a write.
+    cdef list unsent
     # Number and total size of the queued commands.
     cdef int count
     cdef size_t size
@@ -76,6 +78,7 @@ cdef class ForwardQueue:
         self.bundles = {}
         self.barrier_batches = []
         self.replica_counts = []
+        self.unsent = []
 
     cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes, int replicas, PendingBatch owner):
         """Return the batch for a node: the one that all connections share, or with an `owner`, one of its own."""
@@ -96,7 +99,7 @@ cdef class ForwardQueue:
     cdef bint send(self, NodeBatch batch) except -1:
         """Send a small batch to a healthy node. Return False, with nothing done, to fall back to Python.
 
-        The batch is sent now, or with the changes that Python replicates to that node at the end of this iteration.
+        The batch is sent now, or with the changes that are replicated to that node at the end of this round or iteration.
         """
         cdef Sender conn = self.connections.get(batch.node)
         cdef size_t size = batch.out.size, waiting, waiting_bytes
@@ -126,7 +129,10 @@ cdef class ForwardQueue:
         conn.expect(number, COMMAND, COMMAND_REPLY, batch, self.timeout)
         self.forwarding.waiting, self.forwarding.waiting_bytes = waiting, waiting_bytes
         self.forwarding.sent += batch.count
-        conn.send(self.ends_round or not batch.writes)
+        if self.ends_round and (self.barrier_batches or self.replica_counts):
+            self.unsent.append(conn)
+        else:
+            conn.send(self.ends_round or not batch.writes)
         return True
 
     cdef int hand_in(self) except -1:
@@ -140,6 +146,8 @@ cdef class ForwardQueue:
                 count.start()
         finally:
             self.busy -= 1
+            while self.unsent:
+                (<Sender>self.unsent.pop()).send(True)
         return 0
 
     cdef int flush(self) except -1:

@@ -221,7 +221,7 @@ cdef class ChangeSender:
         for sender in plan.recipients:
             if requests_acks and sender.window.last_sent == boxed_position:
                 add_ack_request(sender.conn, plan.store.name, position)
-            sender.conn.send(True)
+            sender.conn.send_soon()
         return True
 
 

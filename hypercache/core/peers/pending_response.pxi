@@ -25,7 +25,7 @@ cdef class PendingResponse:
             if is_small_response(conn, engine, &out) and conn.peer.usable and not is_delayed(engine.last_ms):
                 conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, self.exchange)
                 conn.end_with(out.ptr, out.size)
-                conn.send(True)
+                conn.send_soon()
                 if conn.executor is None and not engine.closing:
                     conn.executor = self.executor
                 else:
@@ -37,6 +37,7 @@ cdef class PendingResponse:
             engine.core.release_buffer(&out)
         if not (conn.peer.reading and conn.peer.usable):
             # The link may be waiting for this response to resume reading or to close.
+            conn.send(True)
             conn.peer.answered()
         return 0
 

@@ -220,7 +220,7 @@ cdef class QuorumPlan:
             sender.window.add(-<int64_t>number, request)
             sender.conn.expect(number, QUORUM_WRITE, QUORUM_WRITTEN, request, REQUEST_TIMEOUT_SECONDS)
             put_quorum_write(sender.conn, number, self.view, &builder.batch)
-            sender.conn.send(True)
+            sender.conn.send_soon()
         return True
 
 

@@ -182,6 +182,7 @@ cdef class PeerConnection(Sender):
                 self.count_handled()
                 return size
             status = self.read(data + pos, size - pos, &frame)
+            self.is_reading = status == PARSE_COMPLETE and pos + frame.length < size
             if status == PARSE_COMPLETE and self.has_fast_path(frame.type) and self.handle_and_count(&frame):
                 pos += frame.length
                 continue
@@ -315,6 +316,7 @@ cdef class PeerConnection(Sender):
 
     cdef int settle(self) except -1:
         """Send the responses to the handled messages and update the metrics."""
+        self.is_reading = False
         if self.table is not None:
             table, self.table = self.table, None
             self.note_change(table)

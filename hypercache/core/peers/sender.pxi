@@ -59,6 +59,8 @@ cdef class Sender:
     cdef double unacked_since
     # The position of the last unit after which acks were requested.
     cdef uint64_t prompted_position
+    # Whether more frames of the current read follow. The write of their responses takes along what is in `out`.
+    cdef bint is_reading
     # Whether Python will send the ack if nothing else is written.
     cdef public bint is_watched
 
@@ -247,6 +249,10 @@ cdef class Sender:
                 return 0
         self.outgoing.put_encoded(PyBytes_FromStringAndSize(self.out.ptr, self.out.size), at_once=at_once)
         return 0
+
+    cdef inline int send_soon(self) except -1:
+        """Write the frames now, or together with the responses to the current read."""
+        return 0 if self.is_reading else self.send(True)
 
     cdef bint write(self, OutputBuffer* out) except -1:
         """Seal frames and write them to the socket. Return False, with nothing done, if the transport must write them."""

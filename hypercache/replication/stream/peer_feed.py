@@ -232,18 +232,14 @@ class PeerFeed:
 
 
 class AckWatch:
-    """Tracks whether a member has acknowledged everything that was queued for it at one point in time.
-
-    ``is_planned`` is as for `PeerFeed.request_acks`: nothing is queued for such a member.
-    """
+    """Tracks whether a member has acknowledged everything that was queued for it at one point in time."""
 
     __slots__ = ("_failures", "_in_flight", "peer")
 
-    def __init__(self, peer: PeerFeed, *, is_planned: bool = False) -> None:
-        feed = peer.feed
+    def __init__(self, peer: PeerFeed) -> None:
         self.peer = peer
-        self._in_flight = frozenset(feed.window.requests) if is_planned and not feed.overflowed else None
-        self._failures = feed.failures
+        self._in_flight: frozenset[int] | None = None
+        self._failures = 0
 
     def is_in_sync(self) -> bool:
         """Return True once it has."""

@@ -319,11 +319,8 @@ class RingReplicator(Sink):
         self.progress.wait(lambda: all(peer.link is None or peer.feed.is_in_sync for peer in peers), lambda: in_sync.callback(None))
         return in_sync
 
-    def request_acks(self) -> Container[int]:
-        """Send or queue all changes so far, and ask the members to acknowledge them at once. No command may be in progress.
-
-        Returns members that are in a valid plan of the compiled core.
-        """
+    def request_acks(self) -> None:
+        """Send or queue all changes so far, and ask the members to acknowledge them at once. No command may be in progress."""
         for store in self._keyspace.stores.values() if self._sender is not None else ():
             table: Any = store.table
             if store.dirty and type(table) is _compiled.Table:
@@ -336,7 +333,6 @@ class RingReplicator(Sink):
         planned: Container[int] = next(iter(self._plans.values())).senders if self._plans else ()
         for peer in self._peers.values():
             peer.request_acks(is_planned=peer.node_id in planned)
-        return planned
 
     # Anti-entropy
 
