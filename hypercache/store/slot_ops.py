@@ -155,6 +155,14 @@ def slot_in_sync(store: Store, slot: int, stamp: int) -> None:
     store._tombstones.slot_in_sync(slot, stamp)
 
 
+def settle_slots(store: Store, slots: Sequence[int], stamp: int) -> None:
+    """Do `slot_in_sync` and `collect_slot` for many slots."""
+    store._tombstones.settle(slots, stamp)
+    if store._histories is not None:
+        for slot in slots:
+            store._histories.settle(slot, stamp)
+
+
 def slot_floor(store: Store, slot: int) -> int:
     """Return the stamp at or below which a missing key of the slot counts as deleted; 0 for none."""
     return max(store.floor, store._tombstones.floors.get(slot, 0))

@@ -43,7 +43,7 @@ from hypercache.values.tags import Tagged, without_tags
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Collection, Iterator, Sequence
 
     from hypercache.store.invalidated_tags import InvalidatedTags
     from hypercache.store.replica import Backing
@@ -66,6 +66,11 @@ class Awaited(Protocol):
 
     def changed(self, store: Any, key: bytes) -> None:
         """Signal that a key has changed."""
+        ...
+
+    @property
+    def awaited_keys(self) -> Collection[tuple[Any, bytes]]:
+        """The keys that clients are blocked on, each with its store."""
         ...
 
     def awaits(self, store: Any, key: bytes) -> bool:
@@ -909,6 +914,7 @@ class Store:
     drop_slot = slot_ops.drop_slot
     collect_slot = slot_ops.collect_slot
     slot_in_sync = slot_ops.slot_in_sync
+    settle_slots = slot_ops.settle_slots
     slot_floor = slot_ops.slot_floor
     tombstone_slots = slot_ops.tombstone_slots
     slot_keys = slot_ops.slot_keys

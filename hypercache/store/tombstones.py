@@ -20,7 +20,7 @@ from hypercache.slots import slot_of
 from hypercache.store.memory import COLLECTED_BYTES, STAMP_BYTES, bytes_cost
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable, Container, Sequence
 
 _ORDER_BYTES: Final = STAMP_BYTES + 64 + 8
 """Size of a stamp, its (key, stamp) tuple and the tuple's queue entry."""
@@ -179,6 +179,14 @@ class Tombstones:
         elif stamp <= synced:
             return
         self._synced[slot] = stamp
+
+    def settle(self, slots: Sequence[int], stamp: int) -> None:
+        """Do `slot_in_sync` and `collect_slot` for many slots, most of which have no tombstones."""
+        synced, before = self._synced, len(self._synced)
+        synced.update(dict.fromkeys([slot for slot in slots if synced.get(slot, -1) < stamp], stamp))
+        self.used_bytes += (len(synced) - before) * _MARK_BYTES
+        for slot in filter(self.by_slot.__contains__, slots):
+            self.collect_slot(slot, stamp)
 
     def drop_slot(self, slot: int) -> None:
         """Drop all state of a slot that this node no longer holds."""

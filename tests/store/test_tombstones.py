@@ -251,3 +251,19 @@ def test_store_without_replicas_journals_deletions_but_keeps_no_tombstones() -> 
     store.advance(NOW + 1)
     store.get(b"e")
     assert (store.tombstones, store.dirty) == (0, {b"k": 0})
+
+
+def test_settling_many_slots_equals_settling_each() -> None:
+    keys = [b"%d" % number for number in range(40)]
+    slots = [*map(slot_of, keys[:30]), 1, 2]
+    together, singly = Tombstones(1000, 1), Tombstones(1000, 1)
+    for buried in (together, singly):
+        buried.slot_in_sync(1, stamp_at(30))
+        for number, key in enumerate(keys):
+            buried.bury(slot_of(key), key, stamp_at(number + 1))
+    together.settle(slots, stamp_at(20))
+    for slot in slots:
+        singly.slot_in_sync(slot, stamp_at(20))
+        singly.collect_slot(slot, stamp_at(20))
+    assert together.count == 20
+    assert [getattr(together, name) for name in Tombstones.__slots__] == [getattr(singly, name) for name in Tombstones.__slots__]

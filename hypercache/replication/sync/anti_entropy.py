@@ -295,8 +295,7 @@ class AntiEntropy:
         if digest != request.digest:
             return DigestResponse(b"\1")
         if store is not None and settled and store.tombstones:
-            for slot in slots:
-                settle(store, slot, settled)
+            store.settle_slots(slots, settled)
         return DigestResponse(b"\0")
 
     def _compare_some(

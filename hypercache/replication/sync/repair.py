@@ -394,8 +394,7 @@ class Repair:
         self._unseen[store.name].update(dict.fromkeys(slots, 0))
         self._settled[store.name].update(dict.fromkeys(slots, stamp))
         if store.tombstones:
-            for slot in slots:
-                settle(store, slot, stamp)
+            store.settle_slots(slots, stamp)
 
     # Slots that have moved away
 
