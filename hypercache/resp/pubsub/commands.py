@@ -20,9 +20,12 @@ _GROUP: Final = "pubsub"
 _FLAGS: Final = "pubsub noscript loading stale"
 
 
-def _confirm(session: Session, *parts: bytes) -> bytes | None:
-    """Send (un)subscribe confirmations once all nodes know. They are push messages, so CLIENT REPLY does not suppress them."""
-    reply = confirmed(session, b"".join(parts))
+def _confirm(session: Session, count_before: int, parts: list[bytes]) -> bytes | None:
+    """Send (un)subscribe confirmations once all nodes know. They are push messages, so CLIENT REPLY does not suppress them.
+
+    A command that has changed no subscription needs no barrier. Its reply still follows the confirmations of earlier commands.
+    """
+    reply = b"".join(parts) if len(session.channels) == count_before else confirmed(session, b"".join(parts))
     if reply is None or session.reply_mode == REPLY_ON:
         return reply
     session.push(reply)
@@ -36,11 +39,11 @@ def _count(session: Session, kind: int) -> int:
 
 def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
     def subscribe(session: Session, args: list[bytes]) -> bytes | None:
-        replies = []
+        replies, count_before = [], len(session.channels)
         for channel in args[1:]:
             session.server.channels.listen(session, (kind, channel))
             replies.append(subscription_reply(session.resp, kind, b"subscribe", bulk(channel), _count(session, kind)))
-        return _confirm(session, *replies)
+        return _confirm(session, count_before, replies)
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     channels: Literal["patterns", "subscribe"] = "patterns" if kind == PATTERN else "subscribe"
@@ -50,14 +53,13 @@ def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: A
 def _unsubscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
     def unsubscribe(session: Session, args: list[bytes]) -> bytes | None:
         named = args[1:] or [each for of, each in session.channels if of == kind]
-        replies = []
+        replies, count_before = [], len(session.channels)
         for channel in named:
             session.server.channels.leave(session, (kind, channel))
             replies.append(subscription_reply(session.resp, kind, b"unsubscribe", bulk(channel), _count(session, kind)))
-        return _confirm(
-            session,
-            *(replies or [subscription_reply(session.resp, kind, b"unsubscribe", nil(session.resp), _count(session, kind))]),
-        )
+        if not named:
+            replies.append(subscription_reply(session.resp, kind, b"unsubscribe", nil(session.resp), _count(session, kind)))
+        return _confirm(session, count_before, replies)
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave", **more)(unsubscribe)

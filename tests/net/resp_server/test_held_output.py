@@ -65,6 +65,20 @@ def test_further_subscriptions_take_effect_at_once_and_other_commands_wait() -> 
     assert client.read() == confirmation(b"b", 2) + b"+OK\r\n"
 
 
+def test_command_that_changes_no_subscription_needs_no_round_and_keeps_its_place() -> None:
+    client = Client()
+    for command in (b"SUBSCRIBE", b"SUBSCRIBE", b"UNSUBSCRIBE", b"UNSUBSCRIBE"):
+        client.send(command + b" a\r\n")
+    assert (len(client.rounds), client.read()) == (2, b"")
+    client.rounds[0]()
+    assert client.read() == 2 * confirmation(b"a", 1)
+    client.rounds[1]()
+    left = b">3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:0\r\n"
+    assert client.read() == 2 * left
+    client.send(b"UNSUBSCRIBE a\r\n")
+    assert (len(client.rounds), client.read()) == (2, left)
+
+
 def test_later_round_does_not_release_earlier_output() -> None:
     client = Client()
     client.send(b"SUBSCRIBE a\r\n")
