@@ -342,15 +342,20 @@ cdef class FanOut:
             free(out.ptr)
 
 
+cdef inline bint may_publish(Engine engine, Request* request, Argument* a) noexcept:
+    """Return whether `publish` runs a command. It does not for a subscriber, whose own message must precede the reply."""
+    if request.count != 3 or engine.listens:
+        return False
+    # Python refuses the channels of Sentinel's events.
+    return not (a[1].size > 1 and (a[1].ptr[0] == c"+" or a[1].ptr[0] == c"-") and c"a" <= a[1].ptr[1] <= c"z")
+
+
 cdef bint publish(Engine engine, int kind, Request* request, Argument* a, OutputBuffer* out) except -1:
-    """Run PUBLISH or SPUBLISH. Fall back if the client is a subscriber: its own message must precede the reply."""
+    """Run PUBLISH or SPUBLISH. Return False to fall back to Python."""
     cdef FanOut fan_out = engine.core.fan_out
     cdef Route route
     cdef Py_ssize_t receivers
-    if request.count != 3 or engine.listens:
-        return False
-    if a[1].size > 1 and (a[1].ptr[0] == c"+" or a[1].ptr[0] == c"-") and c"a" <= a[1].ptr[1] <= c"z":
-        # Python refuses the channels of Sentinel's events.
+    if not may_publish(engine, request, a):
         return False
     channel = engine.reader.bytes_of(&a[1])
     route = fan_out.route_to(kind, channel)

@@ -161,7 +161,13 @@ cdef inline bint queue_command(Engine engine, Transaction queue, Request* reques
     """Add a command to a transaction. Return False if the transaction then needs Python."""
     cdef SharedState core = engine.core
     cdef int op = request.op
-    if not core.on_data[op] or core.functions[op] is None or not core.minimum[op] <= request.count <= core.maximum[op]:
+    if op == core.publish_op:
+        # The order of the messages of a forwarded transaction needs Python.
+        if queue is not engine.queue or not engine.plain or engine.owns != NULL or engine.forwarded:
+            return False
+        if not may_publish(engine, request, &engine.reader.arguments[request.first]):
+            return False
+    elif not core.on_data[op] or core.functions[op] is None or not core.minimum[op] <= request.count <= core.maximum[op]:
         return False
     if op == core.batch_op:
         return False

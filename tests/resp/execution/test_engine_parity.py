@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.resp import RequestParser, engine_for
+from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.commands.server.transactions import Transaction
 from hypercache.resp.execution.engine import Engine
+from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.values.crc64 import crc64
 from hypercache.values.hashes import Hash
 from hypercache.values.rdb import dump
@@ -363,6 +365,9 @@ def prepared(kind: type[EngineClient], rng: random.Random) -> EngineClient:
         [["getrange", "large", 0, -1], ["getrange", "large", -3, -1]],
         [["set", "a", 1, "pxat", 1], ["incrby", "a", "x"], ["decrby", "a", "+1"]],
         [["mset", *MANY, *MANY], ["exists", *MANY], ["mget", *MANY, "1", "none"], ["del", *MANY, "1"]],
+        [["xadd", "x", "nomkstream", "*", 1, 1], ["xadd", "x", "0-0", 1, 1], ["xadd", "x", "maxlen", 0, "*", 1, 1], ["xlen", "x"]],
+        [["zrangebyscore", "z", 0, 9, "limit", 0, 1], ["zrevrangebyscore", "z", 9, 0, "withscores"], ["zrangebyscore", "z", 0]],
+        [["hincrbyfloat", "h", "f", each] for each in ("7.4e-05", "-3e-09", "1.25e-00", "e-05", ".e-05", "-e-05", "1e-0x", "1e-1")],
     ],
     ids=lambda commands: " ".join(map(str, commands[1][:3])),
 )
@@ -386,6 +391,24 @@ def test_transaction_can_span_many_reads_and_be_inspected_meanwhile() -> None:
         answers.append((said, everything_of(client)))
     assert answers[0] == answers[1]
     assert answers[0][0][-3:] == [b"*-1\r\n", b"+OK\r\n", b"*0\r\n"]
+
+
+@pytest.mark.parametrize("publish", ["publish news m", "publish +sdown m", "publish news"])
+@pytest.mark.parametrize("subscribes", [False, True])
+def test_transaction_publishes_when_it_runs(publish: str, subscribes: bool) -> None:
+    answers = []
+    for kind in (PythonClient, EngineClient):
+        client, pushed = kind(), []
+        other = Session(99, client.keyspace, client.server, client.now_ms)
+        other.push = pushed.append
+        client.server.channels.listen(other, (CHANNEL, b"news"))
+        first = ["hello 3", "subscribe news"] if subscribes else []
+        said = [client.run(*each.split()) for each in (*first, "multi", "set a 1", publish)][-3:]
+        stays_compiled = type(client.session.transaction) is not Transaction
+        assert (stays_compiled, pushed) == (kind is EngineClient and publish == "publish news m" and not subscribes, [])
+        answers.append((said, client.run("exec"), pushed, everything_of(client)))
+    assert answers[0] == answers[1]
+    assert len(answers[0][2]) == (publish == "publish news m")
 
 
 def exchange(python: EngineClient, compiled: EngineClient, rng: random.Random, others: list[list[str]] | None) -> None:

@@ -213,6 +213,7 @@ def _run_all(
 
     def run() -> bytes:
         replies = transaction_replies(session, queued, partial(_run, first=session.store))
+        session.last_command = exec_.name
         if session.tracking is not None:
             session.tracking.ran()
         return array(replies)
