@@ -102,10 +102,12 @@ cdef size_t add_float_strings(Argument* one, Argument* other, char* sum) noexcep
 
 
 cdef bint is_float(const char* text, size_t size) noexcept nogil:
-    """Return whether a string is a simple decimal number."""
+    """Return whether a string is a simple decimal number. It may end with an exponent like that of ``7.4e-05``."""
     cdef size_t pos
     if not 0 < size < 40:
         return False
+    if size > 4 and text[size - 4] == c"e" and text[size - 3] == c"-" and text[size - 2] == c"0" and c"0" <= text[size - 1] <= c"9":
+        size -= 4
     for pos in range(size):
         if not (c"0" <= text[pos] <= c"9" or text[pos] == c"." or (text[pos] == c"-" and not pos)):
             return False
