@@ -25,7 +25,7 @@ from os import urandom
 from random import Random
 from sys import intern
 
-from hypercache.core.handlers import CommandFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
+from hypercache.core.handlers import CommandFastPath, ImmediateFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
 from hypercache.values.rdb import VALKEY_VERSION as _DUMP_VALKEY_VERSION, VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
@@ -105,6 +105,7 @@ include "engine/atomicity.pxi"
 include "engine/transactions.pxi"
 include "commands/streams.pxi"
 include "commands/stream_groups.pxi"
+include "commands/replay.pxi"
 include "commands/subcommands.pxi"
 include "commands/hyperloglog.pxi"
 include "engine/forwarding.pxi"
@@ -121,10 +122,12 @@ include "peers/seals.pxi"
 include "peers/receiver.pxi"
 include "peers/layers.pxi"
 include "peers/change_receiver.pxi"
+include "peers/deltas.pxi"
 include "peers/change_sender.pxi"
 include "peers/raft.pxi"
 include "peers/pending_response.pxi"
 include "peers/quorum.pxi"
 include "peers/quorum_sender.pxi"
 include "peers/codec.pxi"
+include "peers/subscriptions.pxi"
 include "peers/busy_sender.pxi"

@@ -41,6 +41,10 @@ class ReplicationFastPath(ABC):
     def finish_unit(self, link: Any, batch: bytes, first: int, now_ms: int) -> bool:
         """Apply the records of a unit from index ``first`` on. Return False if the message must go to ``handle``."""
 
+    def replay_function(self) -> Any:
+        """Return the function that runs the commands of a delta, or None if deltas must go to ``handle``."""
+        return None
+
     def owes_acks(self, link: Any) -> bool:
         """Return True if a request for acknowledgements must go to ``handle``, because that has batched some itself."""
         return True
@@ -62,6 +66,14 @@ class QuorumFastPath(ABC):
     @abstractmethod
     def write_packed(self, link: Any, payload: bytes, now_ms: int) -> Any:
         """Return the response to a message's payload, or None, with nothing done, if the message must go to ``handle``."""
+
+
+class ImmediateFastPath(ABC):
+    """Handler of Interests or Barrier messages that the core may decode and deliver, if they are from a member."""
+
+    @abstractmethod
+    def handle_at_once(self, link: Any, message: Any) -> Any:
+        """Return the response or None. Return NotImplemented, with nothing done, if the message must go to ``handle``."""
 
 
 class RaftFastPath(ABC):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.values.members import bytes_cost
+from hypercache.values.members import cost_of
 from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
@@ -252,7 +252,7 @@ class Stream:
         _check(nodes)
         self.nodes = nodes
         self._count = sum([len(node.ids) for node in nodes])
-        self._bytes = sum([ENTRY_BYTES + sum(map(bytes_cost, row)) for node in nodes for row in node.rows])
+        self._bytes = sum([ENTRY_BYTES + cost_of(row) for node in nodes for row in node.rows])
 
     # Entries
 
@@ -269,7 +269,7 @@ class Stream:
         node.added += 1
         node.size += packed + 2 * len(row) + 8
         self._count += 1
-        self._bytes += ENTRY_BYTES + sum(map(bytes_cost, row))
+        self._bytes += ENTRY_BYTES + cost_of(row)
         self.added += 1
         self.last_id = entry
 
@@ -365,7 +365,7 @@ class Stream:
         return self.nodes[number]
 
     def _remove(self, node: Node, index: int, count: int) -> None:
-        self._bytes -= sum([ENTRY_BYTES + sum(map(bytes_cost, row)) for row in node.rows[index : index + count]])
+        self._bytes -= sum([ENTRY_BYTES + cost_of(row) for row in node.rows[index : index + count]])
         self._count -= count
         del node.ids[index : index + count], node.rows[index : index + count]
 

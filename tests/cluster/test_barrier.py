@@ -22,6 +22,7 @@ SILENCE_SECONDS = 2.0
 class Link:
     def __init__(self, node_id: int, capabilities: int = Capability.BARRIERS, node_type: int = NodeType.CACHE) -> None:
         self.node_id, self.capabilities, self.last_received = node_id, capabilities, 0.0
+        self.conn = None
         self.greeting = SimpleNamespace(node_type=node_type)
         self.requests: list[tuple[Barrier, Deferred[Any]]] = []
 

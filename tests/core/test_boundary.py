@@ -17,7 +17,7 @@ from Cython.Compiler.Scanning import FileSourceDescriptor
 from Cython.Compiler.Visitor import TreeVisitor
 
 from hypercache import core
-from hypercache.core.handlers import RaftFastPath
+from hypercache.core.handlers import ImmediateFastPath, RaftFastPath
 from hypercache.values import hashes, lists, registry, sets, sorted_sets, streams
 
 CORE = Path(core.__file__).parent
@@ -26,7 +26,7 @@ CONTRACTS = ast.parse((CORE / "contracts.py").read_text())
 # The classes that the core uses without a protocol: standard types, and those that it imports.
 KNOWN_CLASSES = (
     *(ABCMeta, Random, bytes, deque, dict, int, list, set, slice, str),
-    *(RaftFastPath, registry.ValueType, hashes.Hash, lists.List, sets.Set, sorted_sets.SortedSet),
+    *(ImmediateFastPath, RaftFastPath, registry.ValueType, hashes.Hash, lists.List, sets.Set, sorted_sets.SortedSet),
     *(streams.Stream, streams.Node, streams.Group, streams.Consumer, streams.Deliveries, streams.Pending),
 )
 OPERATORS = {"__call__", "__contains__", "__getitem__", "__iter__", "__len__", "__reversed__"}

@@ -9,12 +9,14 @@ and later rounds skip that member until it sends a message. Members of earlier r
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from hypercache.core.handlers import ImmediateFastPath
 from hypercache.limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS, SUSPICION_PAUSE_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.function_handler import FunctionHandler
@@ -46,6 +48,19 @@ class _Round(msgspec.Struct, eq=False):
     callbacks: list[Callable[[], None]]
     deadline: float
     pending: dict[int, PeerLink]  # the members that have not responded, each with the link that carries the request
+
+
+def _demands_state(request: Barrier) -> bool:
+    """Return whether a request demands more than that the earlier messages are handled."""
+    return bool(request.index or request.version or request.near_caches)
+
+
+class _BarrierHandler(FunctionHandler, ImmediateFastPath):
+    """Handles Barrier requests."""
+
+    def handle_at_once(self, link: PeerLink, message: Barrier) -> object:
+        """Respond, unless this member may have to catch up first."""
+        return NotImplemented if _demands_state(message) else BarrierPassed()
 
 
 class ClusterBarrier:
@@ -84,10 +99,10 @@ class ClusterBarrier:
 
     def handler(self) -> FunctionHandler:
         """Return the handler for Barrier requests."""
-        return FunctionHandler(Barrier.TYPE, self._respond, requires_auth=True)
+        return _BarrierHandler(Barrier.TYPE, self._respond, requires_auth=True)
 
     def _respond(self, context: PeerContext, request: Barrier) -> BarrierPassed | Deferred[BarrierPassed]:
-        if not (context.member and (request.index or request.version or request.near_caches)):
+        if not (context.member and _demands_state(request)):
             return BarrierPassed()
         response: Deferred[BarrierPassed] = Deferred()
         self._catch_up(request, lambda: response.callback(BarrierPassed()))
@@ -131,9 +146,16 @@ class ClusterBarrier:
             self._clock.callLater(BARRIER_CHECK_SECONDS, self._check, set())
 
     def _request(self, round_: _Round, link: PeerLink) -> None:
-        link.request(round_.request, timeout=BARRIER_MAX_SECONDS).addBoth(self._responded, round_, link)
+        responded = partial(self._responded, round_, link)
+        is_sent = False
+        if link.conn is not None:
+            is_sent = link.conn.gather(round_.request, responded, BARRIER_MAX_SECONDS)
+            # This also writes the subscriptions that were gathered, which the request must not overtake.
+            link.conn.flush()
+        if not is_sent:
+            link.request(round_.request, timeout=BARRIER_MAX_SECONDS).addBoth(responded)
 
-    def _responded(self, _: object, round_: _Round, link: PeerLink) -> None:
+    def _responded(self, round_: _Round, link: PeerLink, *_: object) -> None:
         """Stop waiting for a member that has responded, or whose request has failed."""
         if round_.pending.get(link.node_id) is link:
             del round_.pending[link.node_id]

@@ -125,7 +125,15 @@ class ClusterPubSub:
     def flush(self) -> None:
         """Send the subscriber counts that have changed."""
         changed, self._changed = self._changed, {}
-        send_interests(list(self._interests), changed.items())
+        if changed:
+            send_interests(list(self._interests), changed.items(), _gather)
+            # Usually a barrier follows, and its request shares the write.
+            self._clock.callLater(0, self._write_gathered)
+
+    def _write_gathered(self) -> None:
+        for link in self._interests:
+            if link.conn is not None:
+                link.conn.flush()
 
     def has_subscribers(self, kind: int, channel: bytes) -> bool:
         """Return True if a message would reach another node."""
@@ -176,7 +184,19 @@ class ClusterPubSub:
         return glob.matches_all or bool(glob.matches(channel))
 
 
-def send_interests(links: Sequence[PeerLink], counts: Iterable[tuple[Name, int]]) -> None:
+def _send(link: PeerLink, message: Interests) -> None:
+    link.send(message)
+
+
+def _gather(link: PeerLink, message: Interests) -> None:
+    """Give a message to the compiled core for its next write, or else to the link's write queue."""
+    if link.conn is None or not link.conn.gather_one_way(message):
+        link.send(message)
+
+
+def send_interests(
+    links: Sequence[PeerLink], counts: Iterable[tuple[Name, int]], transmit: Callable[[PeerLink, Interests], None] = _send
+) -> None:
     """Send subscriber counts over links, in as many messages as they need."""
     batch: list[Interest] = []
     size = 0
@@ -186,7 +206,7 @@ def send_interests(links: Sequence[PeerLink], counts: Iterable[tuple[Name, int]]
         for link in links:
             # Only a single name can exceed the limit. An earlier release would close the link.
             if size <= SMALL_MESSAGE_BYTES or link.capabilities & Capability.BARRIERS:
-                link.send(message)
+                transmit(link, message)
 
     for (kind, name), count in counts:
         if batch and size + _INTEREST_HEAD_BYTES + len(name) > SMALL_MESSAGE_BYTES:

@@ -97,7 +97,7 @@ cdef int read_trim(Argument* a, int pos, int count, Trim* trim) except -2:
     return pos + 1 if to_int64(a[pos].ptr, a[pos].size, &trim.maximum) and trim.maximum >= 0 else -1
 
 
-cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
+cdef int64_t apply_trim(Trim* trim, object value, object packing) except -1:
     """Trim as `hypercache.resp.commands.streams.entries.Trim.apply` does, with a fast path for when nothing is removed."""
     cdef int64_t limit = 0
     cdef list ids
@@ -105,23 +105,24 @@ cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
         return 0
     ids = (<list>value.nodes)[0].ids
     lowest = None if trim.lowest == NULL else read_id(trim.lowest)
-    if lowest is None and len(value) - (len(ids) if trim.inexact else 1) < trim.maximum:
+    if lowest is None and <int64_t>value._count - (len(ids) if trim.inexact else 1) < trim.maximum:
         return 0
     if lowest is not None and not ids[len(ids) - 1 if trim.inexact else 0] < lowest:
         return 0
     if trim.inexact:
-        limit = trim_limit(engine.core.server.packing)
+        limit = trim_limit(packing)
     return value.trim(trim.maximum if lowest is None else None, lowest, whole_nodes=trim.inexact, limit=limit)
 
 
 cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
-    """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on an existing stream."""
+    """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …``. `record` is NULL for a new stream."""
     cdef Table table = engine.table
     cdef int count = request.count, i, index
     cdef Trim trim
     cdef uint64_t milliseconds = table.now
     cdef list command, row = []
-    i = read_trim(a, 3 if count > 2 and is_word(&a[2], b"NOMKSTREAM", 10) else 2, count, &trim)
+    cdef bint creates = not (count > 2 and is_word(&a[2], b"NOMKSTREAM", 10))
+    i = read_trim(a, 2 if creates else 3, count, &trim) if creates or record != NULL else -1
     if i < 0 or i + 2 >= count or (count - i) % 2 == 0 or has_blocked_client(engine, &a[1]):
         return False
     last = value.last_id
@@ -137,9 +138,13 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
         return False
     for index in range(i + 1, count):
         row.append(engine.reader.bytes_of(&a[index]))
-    add_row(value, entry, tuple(row), engine.core.server.packing)
-    trimmed = apply_trim(engine, &trim, value)
-    table.hits += 1
+    packing = engine.core.server.packing
+    add_row(value, entry, tuple(row), packing)
+    trimmed = apply_trim(&trim, value, packing)
+    engine.count_lookup(record)
+    add_id(out, entry)
+    if record == NULL:
+        return put_object(table, &a[1], request.slot, value, 0)
     command = None
     if table.dirty is not None:
         # Replicate with the assigned id.
@@ -147,7 +152,6 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
         if trimmed:
             command[2:2] = [b"maxlen", b"%d" % len(value)]
     commit_in_place(engine, &a[1], request.slot, request.hashed, record, value, command)
-    add_id(out, entry)
     return True
 
 
@@ -203,7 +207,7 @@ cdef bint run_stream_removal(
     if op == XTRIM:
         if read_trim(a, i, request.count, &trim) != request.count:
             return False
-        gone = apply_trim(engine, &trim, value)
+        gone = apply_trim(&trim, value, engine.core.server.packing)
     else:
         while i < request.count:
             entry = parse_full_id(&a[i])

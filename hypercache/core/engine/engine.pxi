@@ -10,7 +10,7 @@ cdef class Engine:
     """Runs the requests of one connection.
 
     Args:
-        core: the state shared by the node's engines.
+        core: the state shared by the node's engines; None for an engine that only runs commands on values (`DeltaReplayer`).
         session: the connection's state.
         other: the Python engine.
         parser: the Python parser, for unusual requests.
@@ -76,6 +76,8 @@ cdef class Engine:
     cdef size_t large_bytes
 
     def __cinit__(self, SharedState core, session, other, parser, size_t replies_max):
+        if core is None:
+            return
         self.replies_max = replies_max
         self.core = core
         self.session = session

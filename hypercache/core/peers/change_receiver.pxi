@@ -25,6 +25,9 @@ cdef class ApplyTarget:
     cdef object keyspace, store, has_room
     # The sender's `hypercache.replication.stream.inbound.InboundStream`; None if its release sends no units.
     cdef object stream
+    # The handler's function that runs the commands of the current unit's deltas, and its compiled counterpart (None until needed).
+    cdef object replay
+    cdef DeltaReplayer replayer
     cdef Table table
     cdef int64_t skew_ms
 
@@ -42,14 +45,15 @@ cdef class ApplyTarget:
         return True
 
 
-cdef ApplyTarget target_for(PeerConnection conn, const uint8_t* head):
-    """Return the target for a message's records, or None to fall back to Python."""
+cdef ApplyTarget target_for(PeerConnection conn, const uint8_t* head, size_t parts_size=0):
+    """Return the target for a message's records and the parts before it, or None to fall back to Python."""
     cdef ApplyTarget target = conn.target
     if target is not None and target.is_valid_for(head + REPLICATE_HEAD_BYTES, head[1], conn.now_ms):
         return target
     conn.target = None
     handler, name = conn.handler_for(REPLICATE_DATA), PyBytes_FromStringAndSize(<const char*>head + REPLICATE_HEAD_BYTES, head[1])
-    found = handler.store_for(conn.peer, name, hc_u32(head + 6), conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
+    size = hc_u32(head + 6) + parts_size
+    found = handler.store_for(conn.peer, name, size, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
     if found is None or type(found[0].table) is not Table:
         return None
     target = conn.target = ApplyTarget()
@@ -59,18 +63,27 @@ cdef ApplyTarget target_for(PeerConnection conn, const uint8_t* head):
     return target
 
 
+cdef const uint8_t* batch_in(Frame* frame) noexcept:
+    """Return the batch of records at the end of a frame, or NULL unless the frame is a valid commit or message of records."""
+    cdef const uint8_t* ptr = frame.body
+    cdef size_t head_size
+    if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or ptr[0] not in (UNIT_OPERATION, RECORDS_OPERATION):
+        return NULL
+    head_size = UNIT_HEAD_BYTES if ptr[0] == UNIT_OPERATION else 0
+    if hc_u32(ptr + 2) != head_size or frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
+        return NULL
+    return ptr + REPLICATE_HEAD_BYTES + ptr[1] + head_size
+
+
 cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
     """Apply a unit without parts, or a batch of records from an older release."""
     cdef const uint8_t* ptr = frame.body
-    cdef const uint8_t* batch
+    cdef const uint8_t* batch = batch_in(frame)
     cdef ApplyTarget target
     cdef size_t head_size
-    if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or ptr[0] not in (UNIT_OPERATION, RECORDS_OPERATION):
+    if batch == NULL:
         return False
-    head_size = UNIT_HEAD_BYTES if ptr[0] == UNIT_OPERATION else 0
-    if hc_u32(ptr + 2) != head_size or frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
-        return False
-    batch = ptr + REPLICATE_HEAD_BYTES + ptr[1] + head_size
+    head_size = hc_u32(ptr + 2)
     if hc_u32(ptr + 6) <= BATCH_HEAD_BYTES:
         # A message without records requests acks or only reports a position.
         is_request = not head_size and hc_u32(ptr + 6) == BATCH_HEAD_BYTES and not batch[0] and not hc_u32(batch + 1)
@@ -79,7 +92,7 @@ cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
     if target is None or (target.stream is None) != (head_size == 0):
         return False
     if head_size:
-        if not apply_unit(conn, target, hc_u64(ptr + 10), batch, ptr + frame.size):
+        if not apply_unit(conn, target, hc_u64(ptr + 10), batch, ptr + frame.size, NULL, 0):
             return False
     elif apply_batch(target.store, batch, ptr + frame.size, conn.now_ms + target.skew_ms, target.has_room) >= 0:
         # Python skips the records that were applied.
@@ -100,22 +113,38 @@ cdef bint handle_ack_request(PeerConnection conn, Frame* frame) except -1:
 
 
 cdef bint apply_unit(
-    PeerConnection conn, ApplyTarget target, uint64_t latest_ms, const uint8_t* batch, const uint8_t* end
+    PeerConnection conn,
+    ApplyTarget target,
+    uint64_t latest_ms,
+    const uint8_t* batch,
+    const uint8_t* end,
+    IncomingDelta* deltas,
+    uint32_t deltas_count,
 ) except -1:
     """Apply a unit if it is next in order and fits without eviction. Otherwise return False, so that Python checks it."""
     cdef const uint8_t* head = batch - UNIT_HEAD_BYTES
     cdef int64_t first
     cdef bytes data
+    cdef uint32_t i
     stream = target.stream
-    if hc_u32(head + 24) or not hc_u64(head + 8) or hc_u64(head + 8) != <uint64_t>stream.fast_position:
+    if hc_u32(head + 24) != deltas_count or not hc_u64(head + 8) or hc_u64(head + 8) != <uint64_t>stream.fast_position:
         return False
     if target.has_room is not None or latest_ms > <uint64_t>(conn.now_ms + target.skew_ms) or not is_complete_batch(batch, end):
         return False
-    first = apply_batch(target.store, batch, end, conn.now_ms + target.skew_ms, None)
+    for i in range(deltas_count):
+        if not has_base(target, &deltas[i], conn.now_ms + target.skew_ms):
+            return False
+    keys = [bytes_of(&deltas[i].key) for i in range(deltas_count)]
+    for i in range(deltas_count):
+        if not apply_delta(target, &deltas[i], keys[i]):
+            # Some of its commands may have run, so Python must not try again.
+            stream.abandon_unit()
+            return False
+    first = apply_batch(target.store, batch, end, conn.now_ms + target.skew_ms, None, False, True)
     data = PyBytes_FromStringAndSize(<const char*>batch, end - batch)
     if first >= 0 and not conn.handler_for(REPLICATE_DATA).finish_unit(conn.peer, data, first, conn.now_ms):
         return False
-    stream.applied_batch(hc_u64(head), hc_u64(head + 16), target.store.name, data)
+    stream.applied_batch(hc_u64(head), hc_u64(head + 16), target.store.name, data, keys)
     return True
 
 

@@ -1,10 +1,11 @@
-# Replication fast path: sends one store's changes to the replicas' sockets, as one unit of a single message each.
+# Replication fast path: sends one store's changes to the replicas' sockets, as one unit each: its deltas, and one batch.
 #
 # The replicator calls it at the end of an iteration, whichever other sinks get the changes. If there are none, the event loop calls
 # it directly. Each message enters the replica's send window like any other, so Python handles all failures.
-# `hypercache.replication.stream.unit_feed` is the reference implementation, and sends the units that need several messages.
+# `hypercache.replication.stream.unit_feed` is the reference implementation, and sends all other units.
 
 from hypercache.limits import REQUEST_TIMEOUT_SECONDS, UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
+from hypercache.values import encoded as serialized
 
 cdef Py_ssize_t UNIT_BATCH_MAX_BYTES = UNIT_MAX_BYTES // 4
 cdef size_t BATCHED_VALUE_MAX_BYTES = DELTA_VALUE_MIN_BYTES
@@ -22,7 +23,7 @@ cdef class ReplicaSender:
     """
 
     cdef Sender conn
-    cdef object window, on_response
+    cdef object window, versions, on_response
     # Methods of the window, looked up once.
     cdef object stays_open, add_unit, confirm_unit
     cdef dict plans
@@ -30,13 +31,15 @@ cdef class ReplicaSender:
     cdef dict waiting
     cdef double timeout
     cdef bint backs_off
-    # The message being built for it, and the keys in that message.
+    # The unit being built for it: its batch, all its keys, and its deltas with their size.
     cdef RecordBatch batch
-    cdef list keys
+    cdef list keys, deltas
+    cdef size_t deltas_size
 
     def __cinit__(self, peer, dict plans not None, progress=None):
         self.progress, self.waiting = progress, None if progress is None else progress.waiting
         self.conn, self.window, self.on_response = peer.link.conn, peer.feed.window, peer.on_response
+        self.versions = peer.feed.writer.versions
         self.stays_open, self.add_unit, self.confirm_unit = self.window.stays_open, self.window.add_unit, self.window.confirm_unit
         self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, peer.feed.backs_off
 
@@ -57,6 +60,19 @@ cdef class ReplicaSender:
         if not self.stays_open(size):
             return False
         return size <= self.conn.max_payload[REPLICATE_DATA] and self.conn.can_request() and self.conn.outgoing.writable
+
+    cdef int add_deltas(self, str store, list deltas, uint32_t commit_number) except -1:
+        """Append the parts of a unit. They are in no window: if one fails, so does the commit."""
+        cdef OutgoingDelta delta
+        cdef uint32_t number = commit_number - <uint32_t>len(deltas)
+        for delta in deltas:
+            self.conn.begin(REPLICATE_DATA, DELTA_FLAGS, number)
+            add(&self.conn.out, PyBytes_AS_STRING(delta.payload), PyBytes_GET_SIZE(delta.payload))
+            self.conn.end()
+            self.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, _ignore_response, self.timeout)
+            self.versions.record_sent(store, delta.key, delta.stamp, is_full_value=False)
+            number += 1
+        return 0
 
 
 @cython.final
@@ -154,16 +170,17 @@ cdef class ChangeSender:
         try:
             for sender in plan.builders:
                 sender.keys = keys if plan.targets is None else []
+                sender.deltas, sender.deltas_size = [], 0
                 begin_batch(&sender.batch, plan.store.name, UNIT_BATCH_MAX_BYTES)
             return self.encode(plan, table, keys, change) and self.transmit(plan, table, change, requests_acks)
         finally:
             for sender in plan.builders:
-                sender.keys = None
+                sender.keys = sender.deltas = None
                 free_batch(&sender.batch)
                 memset(&sender.batch, 0, sizeof(RecordBatch))
 
     cdef bint encode(self, ReplicationPlan plan, Table table, list keys, change) except -1:
-        """Build the batches. Return False if a key needs a message of its own, or a batch gets too large."""
+        """Build the units. Return False if a key needs a message with its full value, or a unit gets too large."""
         cdef ReplicaSender sender = plan.builders[0]
         cdef bytes key
         for key in keys:
@@ -181,28 +198,51 @@ cdef class ChangeSender:
 
     cdef inline bint add(self, ReplicaSender sender, ReplicationPlan plan, Table table, bytes key, change, size_t count) except -1:
         if not encode_key(&sender.batch, plan.store, table, key, change, BATCHED_VALUE_MAX_BYTES, self.deletion_of):
-            if not encode_large_string(&sender.batch, plan.store, table, key, count):
+            if not (encode_large_string(&sender.batch, plan.store, table, key, count) or self.add_other(sender, plan, table, key)):
                 return False
         return not is_batch_full(&sender.batch)
 
+    cdef bint add_other(self, ReplicaSender builder, ReplicationPlan plan, Table table, bytes key) except -1:
+        """Add a small object, or the delta of a large value of which all the unit's recipients have the same version."""
+        cdef Record* record = table.find(key)
+        cdef ReplicaSender sender
+        cdef OutgoingDelta delta
+        if record == NULL:
+            return False
+        if record.value_size == OBJECT and <size_t>object_ref_of(record).weight < BATCHED_VALUE_MAX_BYTES:
+            return encode_object(&builder.batch, table, key, record)
+        name = plan.store.name
+        base = builder.versions.of(name, key)
+        for sender in plan.recipients if plan.targets is None else ():
+            if sender is not builder and sender.versions.of(name, key) != base:
+                return False
+        delta = delta_since(plan.store, table, key, record, base) if base and len(builder.deltas) < UNIT_DELTAS_MAX_COUNT else None
+        if delta is None:
+            return False
+        builder.deltas.append(delta)
+        builder.deltas_size += NUMBERED_BYTES + PyBytes_GET_SIZE(delta.payload)
+        return builder.deltas_size < <size_t>UNIT_BATCH_MAX_BYTES
+
     cdef bint transmit(self, ReplicationPlan plan, Table table, change, bint requests_acks) except -1:
-        """Send the batches. Return False, with nothing sent, if a replica cannot take its batch now."""
+        """Send the units. Return False, with nothing sent, if a replica cannot take its unit now."""
         cdef ReplicaSender sender, builder, source = None
         cdef uint64_t position, settled, previous, source_previous = 0
         cdef size_t size, begin = 0
         cdef bint is_shared
-        cdef uint32_t number = (<ReplicaSender>plan.builders[0]).conn.next_number()
+        cdef uint32_t number = reserve_numbers(plan)
         for sender in plan.recipients:
             builder = plan.builders[0] if plan.targets is None else sender
-            if not number or number in sender.conn.awaited or not sender.can_send(unit_bytes(&builder.batch)):
+            if not number or not sender.can_send(unit_bytes(&builder.batch) + builder.deltas_size):
                 return False
         boxed_position, settled = self.next_round()
         position = boxed_position
         for sender in plan.recipients:
             builder = plan.builders[0] if plan.targets is None else sender
-            if not builder.batch.count:
+            if builder.deltas:
+                sender.add_deltas(plan.store.name, builder.deltas, number)
+            elif not builder.batch.count:
                 continue
-            size, previous = unit_bytes(&builder.batch), sender.window.last_sent
+            size, previous = unit_bytes(&builder.batch) + builder.deltas_size, sender.window.last_sent
             is_shared = plan.targets is None and builder.batch.records.size < LARGE_DATA_BYTES
             if is_shared and source is not None and previous == source_previous:
                 # The frame is the same, including its checksum.
@@ -212,7 +252,7 @@ cdef class ChangeSender:
             else:
                 source, source_previous, begin = sender, previous, sender.conn.complete_size
                 sender.conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
-                begin_unit(&sender.conn.out, &builder.batch, position, previous, settled, table.clock >> 16)
+                begin_unit(&sender.conn.out, &builder.batch, position, previous, settled, len(builder.deltas), table.clock >> 16)
                 sender.conn.end_with(builder.batch.records.ptr, builder.batch.records.size)
                 keys = self.make_keys(builder.keys, change)
                 sent = self.make_sent(plan.store.name, b"", UNIT_OPERATION, size, boxed_position, change, None, keys)
@@ -223,6 +263,21 @@ cdef class ChangeSender:
                 add_ack_request(sender.conn, plan.store.name, position)
             sender.conn.send_soon()
         return True
+
+
+cdef uint32_t reserve_numbers(ReplicationPlan plan) except? 0:
+    """Reserve consecutive request numbers for the parts and the commit of the longest unit. Return the last, or 0 on failure."""
+    cdef ReplicaSender sender
+    cdef uint32_t number = 0
+    cdef Py_ssize_t parts = 0, _
+    for sender in plan.builders:
+        parts = max(parts, len(sender.deltas))
+    for _ in range(parts + 1):
+        number = (<ReplicaSender>plan.builders[0]).conn.next_number()
+        for sender in plan.recipients:
+            if not number or number in sender.conn.awaited:
+                return 0
+    return number
 
 
 cdef int add_ack_request(Sender conn, str store, uint64_t position) except -1:
@@ -264,6 +319,19 @@ cdef bint encode_large_string(RecordBatch* batch, store, Table table, bytes key,
     return True
 
 
+cdef bint encode_object(RecordBatch* batch, Table table, bytes key, Record* record) except -1:
+    """Append the record of a stream or of a collection that is not packed. Return False for other objects, and with tags."""
+    cdef bytes value
+    if tags_of(record).size or not is_compiled_object(value_of(record)):
+        return False
+    value = bytes(serialized(value_of(record)))
+    add_entry_head(&batch.records, record, table.own, PyBytes_GET_SIZE(value), True)
+    add(&batch.records, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+    add(&batch.records, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
+    batch.count += 1
+    return True
+
+
 cdef inline size_t unit_bytes(RecordBatch* batch) noexcept:
     """Return the payload size of a batch's unit, which contains the store name twice."""
     cdef size_t heads = NUMBERED_BYTES + REPLICATE_HEAD_BYTES + UNIT_HEAD_BYTES + 2 * batch.head.size - BATCH_HEAD_BYTES
@@ -271,9 +339,15 @@ cdef inline size_t unit_bytes(RecordBatch* batch) noexcept:
 
 
 cdef int begin_unit(
-    OutputBuffer* out, RecordBatch* batch, uint64_t position, uint64_t previous, uint64_t settled, uint64_t latest_ms
+    OutputBuffer* out,
+    RecordBatch* batch,
+    uint64_t position,
+    uint64_t previous,
+    uint64_t settled,
+    uint32_t parts,
+    uint64_t latest_ms,
 ) except -1:
-    """Append the ReplicateData message of a unit without parts, up to its records (`hypercache.changes.units.commit_request`)."""
+    """Append the ReplicateData message that commits a unit, up to its records (`hypercache.changes.units.commit_request`)."""
     cdef size_t name_size = batch.head.size - BATCH_HEAD_BYTES
     cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES)
     ptr[0], ptr[1] = UNIT_OPERATION, <uint8_t>name_size
@@ -285,7 +359,7 @@ cdef int begin_unit(
     hc_put64(ptr, position)
     hc_put64(ptr + 8, previous)
     hc_put64(ptr + 16, settled)
-    hc_put32(ptr + 24, 0)
+    hc_put32(ptr + 24, parts)
     out.size += REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES
     hc_put32(<uint8_t*>batch.head.ptr + 1, batch.count)
     add(out, batch.head.ptr, batch.head.size)

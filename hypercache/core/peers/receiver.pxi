@@ -26,6 +26,8 @@ cdef struct Frame:
     size_t size
     # Total size, including header and extension.
     size_t length
+    # The size of the input that follows it in the same buffer.
+    size_t following
 
 
 @cython.final
@@ -219,6 +221,7 @@ cdef class PeerConnection(Sender):
             return PARSE_UNUSUAL
         if not self.read_payload(<const uint8_t*>data + FRAME_HEAD_BYTES, frame.length - FRAME_HEAD_BYTES, frame):
             return PARSE_UNUSUAL
+        frame.following = size - frame.length
         return PARSE_COMPLETE
 
     cdef inline int read_header(self, const char* data, size_t size, Frame* frame) noexcept:
@@ -239,7 +242,7 @@ cdef class PeerConnection(Sender):
         cdef size_t head = self.version == EXTENDED
         frame.flags = payload[0] if head else 0
         frame.exchange = 0
-        frame.hlc = frame.origin = 0
+        frame.hlc = frame.origin = frame.following = 0
         if frame.flags & IS_NUMBERED:
             if size < head + 4:
                 return False
@@ -257,7 +260,7 @@ cdef class PeerConnection(Sender):
     cdef inline bint has_fast_path(self, uint8_t type) noexcept:
         if self.version == BASE:
             return type == REPLICATE_DATA
-        if type == QUORUM_WRITE or type == QUORUM_WRITTEN:
+        if type == QUORUM_WRITE or type == QUORUM_WRITTEN or concerns_subscriptions(type):
             return True
         return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_response(type)
 
@@ -275,7 +278,7 @@ cdef class PeerConnection(Sender):
         if self.version == BASE:
             return handle_base_set(self, frame)
         if frame.flags & ~(IS_NUMBERED | IS_REPLY | IS_STAMPED):
-            return False
+            return frame.type == REPLICATE_DATA and handle_unit_with_deltas(self, frame)
         if frame.type == COMMAND:
             return handle_command(self, frame)
         if frame.type == COMMAND_REPLY:
@@ -284,6 +287,8 @@ cdef class PeerConnection(Sender):
             return handle_replicate_data(self, frame)
         if frame.type == RECORDS_TAKEN:
             return handle_batched_ack(self, frame)
+        if concerns_subscriptions(frame.type):
+            return handle_subscription_message(self, frame)
         if frame.type == QUORUM_WRITE:
             return handle_quorum_write(self, frame)
         if frame.type == QUORUM_WRITTEN:

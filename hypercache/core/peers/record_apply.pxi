@@ -1,5 +1,7 @@
 # Applies replicated records to the table. `hypercache.changes.apply` is the Python equivalent and handles the rare cases.
 
+from hypercache.errors import MalformedMessageError
+
 cdef enum:
     # Lookups are batched by this many, so that their cache misses overlap.
     LOOKUP_BATCH_COUNT = 32
@@ -28,9 +30,9 @@ def apply_records(store, bytes data not None, int64_t latest_ms, has_room, bint 
 
 
 cdef int64_t apply_batch(
-    store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False
+    store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False, bint objects=False
 ) except -2:
-    """Apply the records of a SlotRecords payload given as a pointer range."""
+    """Apply the records of a SlotRecords payload given as a pointer range. With ``objects``, also those that Python decodes."""
     cdef uint32_t count, index
     cdef size_t key_bytes, value_bytes
     cdef uint64_t clock
@@ -75,6 +77,8 @@ cdef int64_t apply_batch(
             each.slot,
             each.hashed,
         )
+        if not outcome and objects and operation == SET_TYPED_RECORD:
+            outcome, filling.has_tombstones = apply_object(store, each.ptr), True
         if not outcome or (only_later and outcome != APPLIED):
             return index
         if outcome == APPLIED and (table.received is not None or table.dirty):
@@ -85,6 +89,18 @@ cdef int64_t apply_batch(
                 # An earlier deadline change is still waiting to be replicated. Replicate the whole record instead.
                 table.dirty[key] = 0
     return -1
+
+
+cdef int apply_object(store, const uint8_t* entry) except -1:
+    """Have the store decode and apply a typed record. The result is that of `RecordApplier.apply`."""
+    cdef const char* key = <const char*>entry + ENTRY_HEAD_BYTES
+    value = Encoded(PyBytes_FromStringAndSize(key + hc_u32(entry), hc_u32(entry + 4)))
+    stamp = stamp_from(hc_u64(entry + 9) & ~TYPED_CLOCK, hc_u64(entry + 17))
+    try:
+        is_applied = store.apply_put(PyBytes_FromStringAndSize(key, hc_u32(entry)), value, <int64_t>hc_u64(entry + 25), stamp)
+    except MalformedMessageError:
+        return 0
+    return APPLIED if is_applied else NOT_NEWER
 
 
 def run_simple_sets(Table table not None, list requests not None, Py_ssize_t pos):

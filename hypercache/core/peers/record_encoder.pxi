@@ -19,8 +19,16 @@ cdef uint64_t TYPED_CLOCK = <uint64_t>1 << 63
 
 cdef inline int encode_record(OutputBuffer* out, Record* record, uint64_t own) except -1:
     """Append a record with an inline value."""
-    cdef size_t key_bytes = key_size(record), value_bytes = serialized_size(record)
-    cdef bint typed = is_typed(record)
+    cdef size_t value_bytes = serialized_size(record)
+    add_entry_head(out, record, own, value_bytes, is_typed(record))
+    serialize_record(record, <uint8_t*>out.ptr + out.size)
+    out.size += key_size(record) + value_bytes
+    return 0
+
+
+cdef inline int add_entry_head(OutputBuffer* out, Record* record, uint64_t own, size_t value_bytes, bint typed) except -1:
+    """Append a record up to its key, and reserve space for the rest."""
+    cdef size_t key_bytes = key_size(record)
     cdef uint8_t* ptr = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
     hc_put32(ptr, <uint32_t>key_bytes)
     hc_put32(ptr + 4, <uint32_t>value_bytes)
@@ -28,8 +36,7 @@ cdef inline int encode_record(OutputBuffer* out, Record* record, uint64_t own) e
     hc_put64(ptr + 9, record.clock | (TYPED_CLOCK if typed else 0))
     hc_put64(ptr + 17, origin_of(record, own))
     hc_put64(ptr + 25, <uint64_t>deadline_of(record))
-    serialize_record(record, ptr + ENTRY_HEAD_BYTES)
-    out.size += ENTRY_HEAD_BYTES + key_bytes + value_bytes
+    out.size += ENTRY_HEAD_BYTES
     return 0
 
 
@@ -102,7 +109,10 @@ cdef bint encode_key(RecordBatch* batch, store, Table table, bytes key, change, 
         # The store decides whether an expired key is removed.
         record = NULL if store.record(key) is None else table.find(key)
     if record == NULL:
-        stamp, evicted = deletion_of(store, key, change)
+        stamp = tombstone_of(table, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)), key, PyBytes_GET_SIZE(key))
+        evicted = False
+        if stamp is None or stamp <= store.floor or table.deleted.evicted:
+            stamp, evicted = deletion_of(store, key, change)
         if stamp:
             add_deleted(&batch.deletions, key, stamp, evicted)
             batch.count += 1

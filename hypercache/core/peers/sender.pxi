@@ -13,6 +13,7 @@ cdef enum:
     IS_NUMBERED = 0x01
     IS_REPLY = 0x02
     IS_STAMPED = 0x08
+    HAS_TAGGED_FIELDS = 0x80
     APPEND_ENTRIES = 0x12
     APPEND_RESPONSE = 0x13
     PROPOSE = 0x19
@@ -26,6 +27,9 @@ cdef enum:
     COMMAND_REPLY = 0x51
     QUORUM_WRITE = 0x6D
     QUORUM_WRITTEN = 0x6E
+    INTERESTS = 0x73
+    BARRIER = 0x76
+    BARRIER_PASSED = 0x77
     GENERIC_ERROR = 0xFF
 
 cdef Py_ssize_t AWAITED_MAX_COUNT = REQUESTS_MAX_COUNT
@@ -95,6 +99,10 @@ cdef class Sender:
             return False
         self.expect(number, message.TYPE, message.ANSWER, sink, timeout)
         return True
+
+    def gather_one_way(self, message):
+        """Like `gather`, for a message that has no response."""
+        return self.put(message, 0, 0)
 
     def flush(self):
         """Write the queued frames."""

@@ -402,8 +402,7 @@ cdef class RecordApplier:
                 return NOT_NEWER
         elif self.has_tombstones:
             stamp = stamp_from(clock, origin)
-            name = PyBytes_FromStringAndSize(key, size)
-            if stamp <= self.tombstones.get(slot, name) or stamp <= self.tombstones.floors.get(slot, 0):
+            if stamp <= (tombstone_of(table, slot, key, size) or 0) or stamp <= self.tombstones.floors.get(slot, 0):
                 return NOT_NEWER
         if clock > table.clock:
             table.clock = clock
@@ -411,8 +410,7 @@ cdef class RecordApplier:
             table.write(
                 key, size, value.ptr, value.size, kind, deadline, clock, origin, slot, hashed, &tags if tags.size else NULL, False
             )
-            if self.has_tombstones:
-                self.tombstones.discard(slot, PyBytes_FromStringAndSize(key, size))
+            discard_tombstone(table, slot, key, size)
             return APPLIED
         table.end_lease(key, size, slot)
         if record != NULL:

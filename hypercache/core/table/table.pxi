@@ -912,8 +912,8 @@ cdef class Table:
         )
 
     cdef inline int note_set(self, Argument* key, uint32_t slot, bint new) except -1:
-        if new and self.deleted_by_slot:
-            self.deleted.discard(slot, bytes_of(key))
+        if new:
+            discard_tombstone(self, slot, key.ptr, key.size)
         if self.dirty is not None:
             self.dirty[bytes_of(key)] = 0
         return 0

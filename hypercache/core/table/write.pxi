@@ -11,6 +11,19 @@ cdef inline int prepare_write(Table table, const char* key, size_t size, uint32_
     return 0
 
 
+cdef inline object tombstone_of(Table table, uint32_t slot, const char* key, size_t size):
+    """Return the stamp of a key's tombstone, or None."""
+    stamps = table.deleted_by_slot.get(slot) if table.deleted_by_slot else None
+    return None if stamps is None else (<dict>stamps).get(PyBytes_FromStringAndSize(key, size))
+
+
+cdef inline int discard_tombstone(Table table, uint32_t slot, const char* key, size_t size) except -1:
+    """Remove the tombstone of a key that was written again, if it has one."""
+    if tombstone_of(table, slot, key, size) is not None:
+        table.deleted.discard(slot, PyBytes_FromStringAndSize(key, size))
+    return 0
+
+
 cdef int abort_write(Table table, Path* path, Py_ssize_t used) except -1:
     """Free the index nodes that were created for a write, and raise MemoryError."""
     shrink_path(path, &used)

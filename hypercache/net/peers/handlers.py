@@ -6,17 +6,19 @@ from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer
 
+from hypercache.core.handlers import ImmediateFastPath
 from hypercache.interfaces import IMessageHandler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.net.peers.factory import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire import Message
 
 
 @implementer(IMessageHandler)
-class OneWayHandler:
+class OneWayHandler(ImmediateFastPath):
     """Passes each message of one type, with its link, to callbacks. Messages from non-members are ignored."""
 
     requires_auth = True
@@ -28,5 +30,9 @@ class OneWayHandler:
     def handle(self, context: PeerContext, message: Any) -> None:
         """Call the callbacks if the sender is a member."""
         if context.member:
-            for callback in self._callbacks:
-                callback(context.link, message)
+            self.handle_at_once(context.link, message)
+
+    def handle_at_once(self, link: PeerLink, message: Any) -> None:
+        """Call the callbacks with a member's message."""
+        for callback in self._callbacks:
+            callback(link, message)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.batched_acks import BatchedAcks
     from hypercache.replication.stream.inbound import InboundStream, InboundStreams
+    from hypercache.store.replica import Replay
     from hypercache.wire import Extension
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
@@ -84,6 +85,10 @@ class ReplicateHandler(ReplicationFastPath):
         except UnicodeDecodeError:
             return None
         return None if isinstance(found, ReplicateResponse) else found
+
+    def replay_function(self) -> Replay | None:
+        """Return `Applier.replay`."""
+        return None if self._applier is None else self._applier.replay
 
     def store_of_non_member(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
         """Return the compiled core's target for a non-member's SETs, like `Applier.open_unbounded`; None to use `handle`."""

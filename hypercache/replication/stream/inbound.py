@@ -11,7 +11,7 @@ from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from hypercache.changes.units import UnitHead
     from hypercache.net.peers.protocol import PeerLink
@@ -132,11 +132,18 @@ class InboundStream:
         self.torn, self._records_request = self._records_request > (boot, number), (0, 0)
         self._advance(head.position, head.settled)
 
-    def applied_batch(self, position: int, settled: int, store: str, batch: bytes) -> None:
-        """Record that the compiled core has applied a unit that consists of one batch."""
+    def applied_batch(self, position: int, settled: int, store: str, batch: bytes, delta_keys: Iterable[bytes] = ()) -> None:
+        """Record that the compiled core has applied a unit that consists of one batch, and of deltas for some keys."""
+        for key in delta_keys:
+            self._entries.append((position, store, key, False))
+            self._entries_bytes += len(key) + _ENTRY_BYTES
         self._entries.append((position, store, batch, True))
         self._entries_bytes += len(batch) + _ENTRY_BYTES
         self._advance(position, settled)
+
+    def abandon_unit(self) -> None:
+        """Record that the compiled core has applied only some of a unit. The next unit must stand alone."""
+        self.torn, self.expected = True, 0
 
     def _advance(self, position: int, settled: int) -> None:
         self.position = self.expected = position

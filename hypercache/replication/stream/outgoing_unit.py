@@ -37,7 +37,7 @@ class OutgoingUnit(msgspec.Struct):
     max_bytes: int
     max_parts: int
     size: int = 0
-    singles: list[tuple[str, bytes, EncodedRequest]] = []  # the keys that have a part of their own
+    singles: list[tuple[str, bytes, EncodedRequest, int]] = []  # the keys that have a part of their own, with their values' sizes
     fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
 
     @property
@@ -94,7 +94,7 @@ class OutgoingUnit(msgspec.Struct):
             request = writer.framer.change(store, key, change, now_ms, self._next_number, trace=trace, base_stamp=base, flags=PART)
             if request is not None:
                 self._add(request)
-                self.singles.append((name, key, request))
+                self.singles.append((name, key, request, 0 if record is None else record.size))
         return self.size <= self.max_bytes
 
 

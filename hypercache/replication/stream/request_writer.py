@@ -12,7 +12,7 @@ from hypercache.changes.message_builder import EncodedRequest, RequestBuilder, S
 from hypercache.changes.outbox import COPIED, Change, KeyBatch
 from hypercache.changes.record_batches import encode_records_batch
 from hypercache.changes.traced_keys import TracedKeys
-from hypercache.limits import REPLICATION_RUN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.wire import Operation
 
@@ -80,12 +80,15 @@ class RequestWriter:
         if backfill is None and self.extended:
             self.note_version(store.name, key, framed)
 
-    def note_version(self, name: str, key: bytes, request: EncodedRequest) -> None:
-        """Remember which version of a large value the peer was sent, as the base of the next delta."""
+    def note_version(self, name: str, key: bytes, request: EncodedRequest, value_bytes: int = 0) -> None:
+        """Remember which version of a large value the peer was sent, as the base of the next delta.
+
+        ``value_bytes`` is the value's memory use. It decides which changes are logged, and may be several times the encoded size.
+        """
         versions = self.versions
         if request.operation == _DELETE:
             versions.forget(name, key)
-        elif request.is_large or (name, key) in versions.stamps:
+        elif request.is_large or value_bytes >= DELTA_VALUE_MIN_BYTES or (name, key) in versions.stamps:
             versions.record_sent(name, key, request.stamp, is_full_value=request.is_full_value)
 
     def write_batch(self, store: SourceStore, keys: list[tuple[bytes, Change]], now_ms: int, frames: list[Payload]) -> None:

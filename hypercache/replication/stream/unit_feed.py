@@ -310,11 +310,16 @@ class UnitFeed(Feed):
             self._wants_unit = True
         for sent in compiled:
             self._put_back_keys(sent.store, sent.batch)
+            self._forget_versions(sent.store, sent.batch)
         for unit in units.values():
             self._put_back(unit)
             for name, keys in unit.keys.items():
-                for key, _ in keys if self.writer.versions.stamps else ():
-                    self.writer.versions.forget(name, key)
+                self._forget_versions(name, keys)
+
+    def _forget_versions(self, name: str, keys: Batch) -> None:
+        """Send these keys in full the next time, because the member may lack the versions that it was sent."""
+        for key, _ in keys if self.writer.versions.stamps else ():
+            self.writer.versions.forget(name, key)
 
     def _put_back(self, unit: OutgoingUnit) -> None:
         self.floors.add(unit.floors)

@@ -180,6 +180,7 @@ class WaitQueues:
         self._clock = clock
         # FIFO queue of waiters per key.
         self._queues: dict[Place, dict[Waiter, None]] = {}
+        self.awaited_keys = self._queues.keys()  # the keys that have waiters, each with its store
         # Per key, the number of waiters that must be notified of its deletion.
         self._deletion_waiters: dict[Place, int] = {}
         # Keys that may have data and are not yet served. For a remote key, the value is the reported type.

@@ -30,6 +30,11 @@ for _code, _large in enumerate(_LARGE_CLASSES[1:], 1):
     stand_in(_large, type_coded(_code))
 
 
+cdef inline bint is_compiled_object(object value) except -1:
+    """Return whether a value is a stream or a large collection, which the core changes in place."""
+    return type(value) is Stream or type(value) in _LARGE
+
+
 cdef int64_t collection_memory(object value) except -1:
     """Return a collection's memory use."""
     kind = type(value)
@@ -104,10 +109,8 @@ cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, 
 
     Return False, with nothing changed, to fall back to Python.
     """
-    cdef Table table = engine.table
     cdef size_t replies = out.size
     cdef int64_t deadline = 0
-    cdef bytes key = bytes_of(&a[1])
     cdef object value
     if record == NULL:
         value = _LARGE_CLASSES[code_for(request.op)]()
@@ -118,9 +121,15 @@ cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, 
         out.size = replies
         return False
     engine.count_lookup(record)
+    return put_object(engine.table, &a[1], request.slot, value, deadline)
+
+
+cdef bint put_object(Table table, Argument* name, uint32_t slot, object value, int64_t deadline) except -1:
+    """Store a new object as a key's value, and journal the change. Return True."""
+    cdef bytes key = bytes_of(name)
     table.clock += 1
-    if table.put(key, value, deadline, stamp_from(table.clock, table.own), True) and table.deleted_by_slot:
-        table.deleted.discard(request.slot, key)
+    if table.put(key, value, deadline, stamp_from(table.clock, table.own), True):
+        discard_tombstone(table, slot, name.ptr, name.size)
     if table.dirty is not None:
         table.dirty[key] = 0
     return True
@@ -139,13 +148,10 @@ cdef int commit_in_place(
     ``by`` is a command that repeats the change on a replica.
     """
     cdef Table table = engine.table
-    cdef Node* node
-    cdef ObjectRef stored
-    cdef int64_t weight, count = len(value)
+    cdef int64_t weight
     cdef object follows = None
     cdef bytes name = None
-    cdef bint packs = type(value) is not Stream
-    if packs and not count:
+    if type(value) is not Stream and not len(value):
         return remove_key(engine, key, slot, hashed)
     weight = collection_memory(value)
     if table.dirty is not None:
@@ -154,23 +160,28 @@ cdef int commit_in_place(
             # Replicas and the log get only the command, not the whole value.
             follows = stamp_from(record.clock, origin_of(record, table.own))
     table.clock += 1
-    if table.flushed or table.reader != NULL or record.key_size & FOREIGN or (packs and is_small_again(count, weight)):
+    if record.key_size & FOREIGN or not restamp(table, slot, record, value, weight, table.clock):
         table.put(bytes_of(key), value, deadline_of(record), stamp_from(table.clock, table.own), True)
-    else:
-        stored = object_ref_of(record)
-        table.account(<Py_ssize_t>(weight - stored.weight))
-        stored.weight = weight
-        memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
-        record.clock = table.clock
-        table.count_use(record)
-        node = child_at(child_at(&table.root, slot >> 7), slot & 127)
-        table.changes += 1
-        node.version = table.changes
     if name is not None:
         table.dirty[name] = 0
         if follows is not None:
             engine.store.operation_log.note(name, follows, stamp_from(table.clock, table.own), by)
     return 0
+
+
+cdef bint restamp(Table table, uint32_t slot, Record* record, object value, int64_t weight, uint64_t clock) except -1:
+    """Update the record of a collection that has changed in place. Return False, with nothing done, if it must be written again."""
+    cdef ObjectRef stored = object_ref_of(record)
+    if table.flushed or table.reader != NULL or (type(value) is not Stream and is_small_again(len(value), weight)):
+        return False
+    table.account(<Py_ssize_t>(weight - stored.weight))
+    stored.weight = weight
+    memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
+    record.clock = clock
+    table.count_use(record)
+    table.changes += 1
+    child_at(child_at(&table.root, slot >> 7), slot & 127).version = table.changes
+    return True
 
 
 cdef inline bint is_small_again(int64_t count, int64_t weight) noexcept nogil:

@@ -20,6 +20,8 @@ cdef bint run_on_packed(Engine engine, Request* request, Argument* a, OutputBuff
     if record == NULL:
         if op in (HSET, HMSET, HSETNX, HINCRBYFLOAT, HINCRBY, SADD, LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD):
             return change_packed(engine, request, a, record, out)
+        if op == XADD:
+            return append_entry(engine, request, a, record, Stream(), out)
         return reply_missing(engine, request, a, out)
     if record.value_size == OBJECT:
         return run_on_large(engine, request, a, record, out)
@@ -32,6 +34,7 @@ cdef bint reply_missing(Engine engine, Request* request, Argument* a, OutputBuff
     """Reply for a missing key. Return False to fall back to Python."""
     cdef int op = request.op, count = request.count
     cdef int64_t wanted = 0
+    cdef Ranked empty
     if (op in (LLEN, SCARD, HLEN, ZCARD) and count == 2) or (op in (SISMEMBER, HEXISTS, HSTRLEN) and count == 3):
         add(out, b":0\r\n", 4)
     elif (op in (HGET, ZSCORE, ZRANK, ZREVRANK) and count == 3) or (op in (LPOP, RPOP) and count == 2):
@@ -49,6 +52,10 @@ cdef bint reply_missing(Engine engine, Request* request, Argument* a, OutputBuff
             engine.reply_nil(out)
     elif op in (HKEYS, HVALS, SMEMBERS, HGETALL) and count == 2:
         add_number(out, (c"~" if op == SMEMBERS else c"%" if op == HGETALL else c"*") if engine.resp3 else c"*", 0)
+    elif op in (ZRANGEBYSCORE, ZREVRANGEBYSCORE):
+        empty.members, empty.count, empty.order = NULL, 0, NULL
+        if not reply_range(engine, request, a, &empty, out):
+            return False
     elif op == ZSCAN and count == 3 and a[2].size == 1 and a[2].ptr[0] == c"0":
         add(out, b"*2\r\n$1\r\n0\r\n*0\r\n", 15)
     else:
@@ -60,13 +67,13 @@ cdef bint reply_missing(Engine engine, Request* request, Argument* a, OutputBuff
 cdef inline bint has_blocked_client(Engine engine, Argument* key) except -1:
     """Return whether a client is blocked on a key (BLPOP). Only the Python engine serves blocked clients."""
     awaited = engine.store.awaited
-    return awaited is not None and awaited.awaits(engine.store, PyBytes_FromStringAndSize(key.ptr, key.size))
+    return awaited is not None and (engine.store, bytes_of(key)) in awaited.awaited_keys
 
 
 cdef inline bint has_claims(Engine engine) except -1:
     """Return True if this node serves the whole store, and blocked clients are about to get some key's data."""
     cdef object awaited = engine.store.awaited
-    return awaited is not None and engine.owns == NULL and awaited.has_claims
+    return awaited is not None and engine.owns == NULL and awaited.awaited_keys and awaited.has_claims
 
 
 cdef inline bint competes_with_waiters(Engine engine, Request* request) except -1:
