@@ -227,6 +227,29 @@ def test_streams_stay_identical_and_newer_commands_wait_for_the_upgrade(
                 assert until(lambda key=key: client("XDELEX", key, "IDS", 1, 9)) == [1]
 
 
+def test_an_older_replica_applies_the_deltas_and_streams_of_the_compiled_sender(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(THIRD_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    new = start("new", settings=[HELD])
+    old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
+    until(lambda: in_sync(new, 2) and in_sync(old, 2))
+    keys = [f"key{number}" for number in range(8)]
+    with new.client() as client:
+        for number in range(6):
+            for key in keys:
+                client("RPUSH", key, *(range(3000) if number == 0 else [f"last{number}"]))
+                assert client("WAIT", 1, 10_000) == 1
+                client("XADD", f"{key}:stream", number + 1, "f", "v")
+                assert client("WAIT", 1, 10_000) == 1
+    stop(new)
+    with old.client() as client:
+        for key in keys:
+            assert until(lambda key=key: client("LRANGE", key, 2999, -1)) == [b"2999", *(b"last%d" % n for n in range(1, 6))]
+            assert client("XLEN", f"{key}:stream") == 6
+
+
 def test_msetex_is_split_by_nodes_and_proxies_without_unsharding_the_store(start: Callable[..., Node]) -> None:
     first = start("first")
     second = start("second", join=[first])
