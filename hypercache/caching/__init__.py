@@ -1,5 +1,25 @@
-"""Caching with fill leases and tags for applications that use redis-py (docs/guide/caching.md). It does not use Twisted."""
+"""Caching with fill leases and tags for applications that use redis-py (docs/guide/caching.md).
 
-from hypercache.caching.decorator import AsyncCachedFunction, CachedFunction, cached, invalidate_tags
+This folder is also distributed by itself, as the package ``hypercache_caching``. It therefore uses only relative imports, and
+nothing that is specific to Linux. Its names are imported on first use, so that `limits` can be read without redis-py.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from .decorator import AsyncCachedFunction, CachedFunction, cached, invalidate_tags
 
 __all__ = ["AsyncCachedFunction", "CachedFunction", "cached", "invalidate_tags"]
+
+
+def __getattr__(name: str) -> Any:
+    if name in __all__:
+        return getattr(import_module(".decorator", __name__), name)
+    if name in ("decorator", "fill", "keys", "transports"):
+        return import_module(f".{name}", __name__)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -14,10 +14,10 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, Self, 
 import redis
 import redis.asyncio
 
-from hypercache.caching.fill import Duration, Fill, Policy, Serializer, invalidation
-from hypercache.caching.keys import CallKeys, Tag, Tags
-from hypercache.caching.transports import AsyncioTransport, SharedState, SyncTransport, is_async, run_sync
-from hypercache.limits import CACHED_LEASE_SECONDS, CACHED_SOCKET_TIMEOUT_SECONDS
+from .fill import Duration, Fill, Policy, Serializer, invalidation
+from .keys import CallKeys, Tag, Tags
+from .limits import CACHED_LEASE_SECONDS, CACHED_SOCKET_TIMEOUT_SECONDS
+from .transports import AsyncioTransport, SharedState, SyncTransport, is_async, run_sync
 
 _P = ParamSpec("_P")
 _Q = ParamSpec("_Q")

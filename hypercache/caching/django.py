@@ -7,10 +7,10 @@ import inspect
 from functools import cache
 from typing import Any
 
-from hypercache.caching.fill import Duration, Fill, Policy, invalidation
-from hypercache.caching.keys import Tag, Tags, tag_list
-from hypercache.caching.transports import AsyncioTransport, SharedState, SyncTransport, run_sync
-from hypercache.limits import CACHED_LEASE_SECONDS
+from .fill import Duration, Fill, Policy, invalidation
+from .keys import Tag, Tags, tag_list
+from .limits import CACHED_LEASE_SECONDS
+from .transports import AsyncioTransport, SharedState, SyncTransport, run_sync
 
 try:
     from django.core.cache.backends.base import DEFAULT_TIMEOUT

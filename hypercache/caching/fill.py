@@ -14,15 +14,15 @@ from typing import Any, Final, Protocol
 
 from redis import exceptions
 
-from hypercache.caching.keys import Tag, tag_list
-from hypercache.caching.transports import Command, Transport
-from hypercache.limits import (
+from .keys import Tag, tag_list
+from .limits import (
     CACHED_BLOCK_SECONDS,
     CACHED_POOL_RETRY_SECONDS,
     CACHED_WAIT_LEASES_COUNT,
     CACHED_WARNING_SECONDS,
     FILL_LEASE_MAX_SECONDS,
 )
+from .transports import Command, Transport
 
 Duration = float | timedelta
 """Seconds, or a timedelta."""

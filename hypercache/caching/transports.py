@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 from redis.client import NEVER_DECODE
 from redis.exceptions import RedisClusterException, RedisError
 
-from hypercache.limits import CACHED_BLOCKED_MAX_COUNT, CACHED_POLL_SECONDS
+from .limits import CACHED_BLOCKED_MAX_COUNT, CACHED_POLL_SECONDS
 
 _T = TypeVar("_T")
 

@@ -1,0 +1,44 @@
+"""The folder hypercache/caching works as a package of its own."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from hypercache import limits as server_limits
+from hypercache.caching import limits
+
+FOLDER = Path(limits.__file__).parent
+
+ALONE = """
+import importlib, os, pkgutil, select, sys
+import redis.asyncio
+sys.modules.update(dict.fromkeys(["hypercache", "twisted", "cachetools", "fcntl", "resource"]))
+del os.register_at_fork, os.fork, select.poll, select.epoll
+import hypercache_caching
+for module in pkgutil.iter_modules(hypercache_caching.__path__):
+    importlib.import_module(f"hypercache_caching.{module.name}")
+from hypercache_caching import *
+print(cached(ttl=1, name="f")(lambda number: number).key(1))
+"""
+
+
+def run(program: str, directory: Path) -> tuple[str, str]:
+    done = subprocess.run([sys.executable, "-c", program], cwd=directory, capture_output=True, text=True, check=False)
+    return done.stdout, done.stderr
+
+
+def test_folder_imports_under_another_name_without_the_server_and_without_posix(tmp_path: Path) -> None:
+    shutil.copytree(FOLDER, tmp_path / "hypercache_caching")
+    assert run(ALONE, tmp_path) == ("f:698aa7ed980c7f6eb413c83d2f20dbd3\n", "")
+
+
+def test_limits_keep_their_released_names_without_redis_py(tmp_path: Path) -> None:
+    program = "import sys; sys.modules['redis'] = None; from hypercache.limits import CACHED_LEASE_SECONDS as s; print(s)"
+    assert run(program, tmp_path) == ("30.0\n", "")
+
+
+def test_longest_lease_is_that_of_the_server() -> None:
+    assert limits.FILL_LEASE_MAX_SECONDS == server_limits.FILL_LEASE_MAX_SECONDS
