@@ -1,33 +1,26 @@
-"""The pytest fixture ``hypercache_node``: a real node for testing applications."""
+"""The pytest fixture ``hypercache_node``: real nodes for testing applications."""
 
 from __future__ import annotations
 
-import re
-import socket
-import subprocess
-import sys
-import time
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote
 
 import pytest
+
+from hypercache.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-_READY: Final = re.compile(r"ready: resp (\S+):(\d+),")
-_TIMEOUT_SECONDS: Final = 60.0
-_RESET_SECONDS: Final = 5.0
-_POLL_SECONDS: Final = 0.01
-_SHOWN_LINES: Final = 20
+    from hypercache.cli.dev.reusable import ReusableCluster
 
-_RESET: Final = (
-    # Clear what can be cleared.
-    *("CLIENT UNPAUSE", "FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH", "SLOWLOG RESET", "ACL LOG RESET", "CONFIG RESETSTAT"),
-    # List the rest.
-    *("CONFIG GET *", "ACL LIST", "HYPERCACHE.STORE LIST", "QUIT"),
-)
+_MARKER: Final = "hypercache_node"
+_NODES_MAX_COUNT: Final = 20
+_RUNNING_MAX_COUNT: Final = 4
+"""How many sets of options keep their processes. Those of the least recently used are stopped, except for the default node."""
 
 
 @dataclass(frozen=True)
@@ -36,88 +29,114 @@ class RunningNode:
 
     Attributes:
         host, port: the client port.
+        ca: the file of the CA certificate if the port uses TLS.
+        password: the default user's password, if it has one.
+        pid: the process id, for tests that kill or pause the node.
+        nodes: in the fixture's value, all nodes of the cluster, starting with this one.
     """
 
     host: str
     port: int
+    ca: Path | None = field(default=None, compare=False)
+    password: str | None = field(default=None, compare=False, repr=False)
+    pid: int = field(default=0, compare=False)
+    nodes: tuple[RunningNode, ...] = field(default=(), compare=False, repr=False)
 
     @property
     def url(self) -> str:
-        """The address as a ``redis://`` URL."""
-        return f"redis://{self.host}:{self.port}/0"
+        """The address as a URL for redis-py, with the password and the CA certificate."""
+        login = f":{quote(self.password, safe='')}@" if self.password else ""
+        address = f"{login}{self.host}:{self.port}/0"
+        return f"redis://{address}" if self.ca is None else f"rediss://{address}?ssl_ca_certs={quote(str(self.ca))}"
 
 
-class _NodeProcess:
-    """One node for all tests of a process. It is replaced, on the same port, after a test has changed more than its data."""
+@dataclass(frozen=True)
+class _Options:
+    nodes: int = 1
+    tls: bool = False
+    overrides: tuple[str, ...] = ()
+
+
+_DEFAULT: Final = _Options()
+
+
+class _Clusters:
+    """One cluster per set of options, for all tests of a process."""
 
     def __init__(self, directories: pytest.TempPathFactory) -> None:
         self._directories = directories
-        self._process: subprocess.Popen[bytes] | None = None
-        self._node = RunningNode("127.0.0.1", 0)
-        self._pristine = b""  # a new node's replies to `_RESET`
+        self._clusters: dict[_Options, ReusableCluster] = {}  # the least recently used first
 
-    def reset(self) -> RunningNode:
-        """Return a node in the state of a new one."""
-        if self._process is not None:
-            try:
-                if self._send_reset(_RESET_SECONDS) == self._pristine:
-                    return self._node
-            except OSError:
-                # The last test has stopped or paused it.
-                pass
-            self.stop()
-        self._start()
-        self._pristine = self._send_reset(_TIMEOUT_SECONDS)
-        return self._node
+    def reset(self, options: _Options = _DEFAULT) -> RunningNode:
+        """Return the first node of a cluster in the state of a new one."""
+        # pytest loads this plug-in in every run, and most need no node.
+        from hypercache.cli.dev.cluster import HOST
+        from hypercache.cli.dev.reusable import ReusableCluster
+
+        cluster = self._clusters.pop(options, None)
+        if cluster is None:
+            cluster = ReusableCluster(self._directories.mktemp("hypercache"), options.nodes, options.overrides, tls=options.tls)
+        self._clusters[options] = cluster
+        for each in list(self._clusters)[:-_RUNNING_MAX_COUNT]:
+            if each != _DEFAULT:
+                self._clusters[each].stop()
+        cluster.reset()
+        nodes = [
+            RunningNode(HOST, member.ports["resp"], cluster.local.ca, cluster.password or None, member.pid)
+            for member in cluster.local.members
+        ]
+        return replace(nodes[0], nodes=tuple(nodes))
 
     def stop(self) -> None:
-        """Kill the node; its data is of no use."""
-        process, self._process = self._process, None
-        if process is not None:
-            process.kill()
-            process.wait()
-
-    def _start(self) -> None:
-        directory = self._directories.mktemp("hypercache")
-        log = directory / "log"
-        command = [sys.executable, "-m", "twisted", "--log-format=text", f"--log-file={log}", "hypercache", "node"]
-        command += [
-            f"--resp={self._node.host}:{self._node.port}",
-            "--listen=off",
-            "--admin=off",
-            "--set=resp_cluster.listen=off",
-            f"--data-dir={directory / 'data'}",
-        ]
-        self._process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT)  # noqa: S603 - a fixed command
-        self._node = _wait_for(self._process, log)
-
-    def _send_reset(self, timeout_seconds: float) -> bytes:
-        with socket.create_connection((self._node.host, self._node.port), timeout_seconds) as connection:
-            connection.sendall("".join(f"{line}\r\n" for line in _RESET).encode())
-            with connection.makefile("rb") as replies:
-                return replies.read()
+        """Kill all nodes."""
+        for cluster in self._clusters.values():
+            cluster.stop()
 
 
-def _wait_for(process: subprocess.Popen[bytes], log: Path) -> RunningNode:
-    deadline = time.monotonic() + _TIMEOUT_SECONDS
-    while True:
-        output = log.read_text() if log.exists() else ""
-        ready = _READY.search(output)
-        if ready is not None:
-            return RunningNode(ready[1], int(ready[2]))
-        if process.poll() is not None or time.monotonic() > deadline:
-            pytest.fail("the HyperCache node did not start:\n" + "\n".join(output.splitlines()[-_SHOWN_LINES:]))
-        time.sleep(_POLL_SECONDS)
+def _options_of(test: pytest.Item) -> _Options:
+    """Merge the markers of a test, its class and its module; the closest wins. Raises ConfigurationError if one is invalid."""
+    from hypercache.cli.dev.reusable import as_overrides
+
+    given: dict[str, Any] = {"nodes": 1, "tls": False}
+    settings: dict[str, Any] = {}
+    for marker in reversed(list(test.iter_markers(_MARKER))):
+        if unknown := [*marker.args, *(marker.kwargs.keys() - {"nodes", "tls", "settings"})]:
+            raise ConfigurationError(f"the marker takes the keyword arguments nodes, tls and settings, not {unknown[0]!r}")
+        if not isinstance(more := marker.kwargs.get("settings") or {}, Mapping):
+            raise ConfigurationError(f'settings must be a dict such as {{"memory.maxmemory": "10mb"}}, not {more!r}')
+        given |= marker.kwargs
+        settings |= more
+    if type(given["nodes"]) is not int or not 1 <= given["nodes"] <= _NODES_MAX_COUNT:
+        raise ConfigurationError(f"nodes must be a number from 1 to {_NODES_MAX_COUNT}, not {given['nodes']!r}")
+    if not isinstance(given["tls"], bool):
+        raise ConfigurationError(f"tls must be True or False, not {given['tls']!r}")
+    return _Options(given["nodes"], given["tls"], as_overrides(settings))
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker."""
+    config.addinivalue_line("markers", f"{_MARKER}(nodes=1, tls=False, settings=None): the options of the fixture hypercache_node")
 
 
 @pytest.fixture(scope="session")
-def _hypercache_process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[_NodeProcess]:
-    process = _NodeProcess(tmp_path_factory)
-    yield process
-    process.stop()
+def _hypercache_process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[_Clusters]:
+    clusters = _Clusters(tmp_path_factory)
+    yield clusters
+    clusters.stop()
 
 
 @pytest.fixture
-def hypercache_node(_hypercache_process: _NodeProcess) -> RunningNode:
-    """A HyperCache node with default settings and no keys, stores, users or scripts; `port`, `host` and `url` say where it is."""
-    return _hypercache_process.reset()
+def _hypercache_test(request: pytest.FixtureRequest) -> Any:
+    return request.node
+
+
+@pytest.fixture
+def hypercache_node(_hypercache_test: pytest.Item, _hypercache_process: _Clusters) -> RunningNode:
+    """A HyperCache node without keys, stores, users or scripts; `port`, `host` and `url` say where it is.
+
+    The marker ``hypercache_node(nodes=3, tls=True, settings={"memory.maxmemory": "10mb"})`` gives its options.
+    """
+    try:
+        return _hypercache_process.reset(_options_of(_hypercache_test))
+    except ConfigurationError as error:
+        raise pytest.fail.Exception(f"hypercache_node: {error}", pytrace=False) from None

@@ -19,7 +19,7 @@ from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
 HOST: Final = "127.0.0.1"
@@ -47,7 +47,8 @@ class Member:
         self.node_id = _FIRST_IDS[role] + number
         self.ports = ports
         self.log = directory / f"{self.name}.log"
-        self.arguments = [f"--name={self.name}", f"--data-dir={directory / self.name}", f"--set=node.id={self.node_id}"]
+        self.data = directory / self.name
+        self.arguments = [f"--name={self.name}", f"--data-dir={self.data}", f"--set=node.id={self.node_id}"]
         self.arguments += [f"--set={section}.listen={HOST}:{port}" for section, port in ports.items()]
         self._process: subprocess.Popen[bytes] | None = None
         self._log_start = 0
@@ -66,11 +67,14 @@ class Member:
         """Return the log of the current process."""
         return self.log.read_bytes()[self._log_start :].decode(errors="replace")
 
-    def start(self) -> None:
-        """Start the process. It does not receive the terminal's Ctrl-C, and stops if this process is killed."""
-        prctl = ctypes.CDLL(None).prctl
-        # Settings for another node must not leak in.
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("HYPERCACHE_") or "PURE" in name}
+    def start(self, environment: Mapping[str, str] | None = None) -> None:
+        """Start the process. It does not receive the terminal's Ctrl-C, and on Linux it stops if this process is killed.
+
+        The default ``environment`` is this process' own without the settings, which are meant for another node.
+        """
+        prctl = getattr(ctypes.CDLL(None), "prctl", None)
+        if environment is None:
+            environment = {name: text for name, text in os.environ.items() if not name.startswith("HYPERCACHE_") or "PURE" in name}
         with self.log.open("ab") as log:
             self._log_start = log.tell()
             self._process = subprocess.Popen(  # noqa: S603 - a fixed program
@@ -80,7 +84,7 @@ class Member:
                 stderr=log,
                 env=environment,
                 start_new_session=True,
-                preexec_fn=lambda: prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGTERM),
+                preexec_fn=None if prctl is None else lambda: prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGTERM),
             )
 
     def terminate(self) -> None:
@@ -120,7 +124,7 @@ class LocalCluster:
         # No node needs to wait for the others when all stop together.
         common = ["replication.last_copy_wait=0", *(["persistence.mode=storage"] if counts["storage"] else [])]
         nodes = [member for member in self.members if member.role == "node"]
-        is_new = not (directory / nodes[0].name).exists()
+        is_new = not nodes[0].data.exists()
         for member in self.members:
             seeds = nodes[:1] if is_new else nodes
             member.arguments += [f"--join={HOST}:{each.ports['cluster']}" for each in seeds if each is not member]
