@@ -10,7 +10,8 @@ from tests.plugins.conftest import ROOT
 if TYPE_CHECKING:
     from pathlib import Path
 
-_NAMES = ("hypercache", "twisted", "tools", "examples", "docs", "etc", "benchmarks", "locks")
+CACHING_PROJECT = "packages/hypercache-caching"
+_NAMES = ("hypercache", "packages", "twisted", "tools", "examples", "docs", "etc", "benchmarks", "locks")
 _FILES = ("Makefile", "pyproject.toml", "hatch_build.py", "README.md", "LICENSE", "CHANGELOG.md", "CONTRIBUTING.md", ".gitignore")
 
 

@@ -40,7 +40,7 @@ class Environment:
         found = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
         (site_packages / "dependencies.pth").write_text("".join(f"{path}\n" for path in sorted(found)))
 
-    def install(self, package: Path, **environment: str) -> None:
+    def install(self, package: Path | str, **environment: str) -> None:
         pip = [sys.executable, "-m", "pip", "--python", self.python, "--disable-pip-version-check", "install", "--quiet"]
         command = [*pip, "--no-deps", "--no-index", "--no-build-isolation", "--force-reinstall", str(package)]
         # The build is faster without optimisation.

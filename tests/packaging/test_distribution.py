@@ -26,7 +26,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-PLACES = ("hypercache", "docs", "etc", "examples", "benchmarks", "README.md", "CONTRIBUTING.md", "CHANGELOG.md", "Makefile")
+PLACES = (
+    "hypercache",
+    "packages",
+    "docs",
+    "etc",
+    "examples",
+    "benchmarks",
+    "README.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "Makefile",
+)
 WRONG_DISTRIBUTION = re.compile(r"""hypercache(\[|[<>=]=)|(?<!un)install [^`\n]*\bhypercache(?![-/.\w])""")
 PAGE = (ROOT / "docs" / "guide" / "installing.md").read_text()
 
