@@ -4,12 +4,11 @@ import os
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
-from dataclasses import asdict
 from typing import Annotated, Any
 
 from fastapi import FastAPI, HTTPException, Query
 from fastapi.concurrency import run_in_threadpool
-from hypercache_caching import cached, cached_batch, invalidate_tags
+from hypercache_caching import Statistics, cached, cached_batch, invalidate_tags
 from pydantic import BaseModel
 
 DATABASE = os.environ.get("SHOP_DATABASE", "shop.sqlite")
@@ -86,6 +85,6 @@ async def get_cheapest(category: str) -> list[str]:
 
 
 @app.get("/cache")
-def get_cache_statistics() -> dict[str, dict[str, float]]:
+def get_cache_statistics() -> dict[str, Statistics]:
     """Return the hits and misses of this process."""
-    return {"products": asdict(products.cache_stats()), "cheapest": asdict(cheapest.cache_stats())}
+    return {"products": products.cache_stats(), "cheapest": cheapest.cache_stats()}
