@@ -1,7 +1,7 @@
 """HyperCache: a distributed cache that speaks RESP to clients and its own binary protocol between nodes.
 
-The public API is `Client`, the embedded `Node`, and `listen`, `connect` and `Message` for custom services. `cached` and
-`invalidate_tags` need redis-py, so ``import *`` and `dir` omit them. Each is imported on first use.
+The public API is `Client`, the embedded `Node`, and `listen`, `connect` and `Message` for custom services. `cached`,
+`cached_batch` and `invalidate_tags` need redis-py, so ``import *`` and `dir` omit them. Each is imported on first use.
 """
 
 from importlib import import_module
@@ -12,6 +12,7 @@ from hypercache.version import __version__
 
 if TYPE_CHECKING:
     from hypercache.caching import cached as cached
+    from hypercache.caching import cached_batch as cached_batch
     from hypercache.caching import invalidate_tags as invalidate_tags
     from hypercache.client import Client
     from hypercache.roles.custom_links import connect, listen
@@ -25,6 +26,7 @@ _MODULES = {
     "Message": "hypercache.wire",
     "Node": "hypercache.roles.embedded",
     "cached": "hypercache.caching",
+    "cached_batch": "hypercache.caching",
     "connect": "hypercache.roles.custom_links",
     "invalidate_tags": "hypercache.caching",
     "listen": "hypercache.roles.custom_links",

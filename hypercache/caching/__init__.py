@@ -8,14 +8,29 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .decorator import AsyncCachedFunction, CachedFunction, cached, invalidate_tags
+    from .batches import AsyncCachedBatchFunction, CachedBatchFunction
+    from .decorator import cached, cached_batch, invalidate_tags
+    from .functions import AsyncCachedFunction, CachedFunction
+    from .statistics import Statistics, add_listener, remove_listener
 
-__all__ = ["AsyncCachedFunction", "CachedFunction", "cached", "invalidate_tags"]
+__all__ = [
+    "AsyncCachedBatchFunction",
+    "AsyncCachedFunction",
+    "CachedBatchFunction",
+    "CachedFunction",
+    "Statistics",
+    "add_listener",
+    "cached",
+    "cached_batch",
+    "invalidate_tags",
+    "remove_listener",
+]
 
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        return getattr(import_module(".decorator", __name__), name)
+        module = ".statistics" if name in ("Statistics", "add_listener", "remove_listener") else ".decorator"
+        return getattr(import_module(module, __name__), name)
     if name in ("decorator", "fill", "keys", "transports"):
         return import_module(f".{name}", __name__)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 import inspect
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
-from .fill import Duration, Fill, Policy, invalidation
+from .clients import is_sentinel_url, sentinel_pool
+from .fill import Fill
+from .forking import ProcessState
 from .keys import Tag, Tags, tag_list
 from .limits import CACHED_LEASE_SECONDS
+from .policy import Duration, Policy
+from .requests import invalidate, invalidation
 from .transports import AsyncioTransport, SharedState, SyncTransport, run_sync
 
 try:
@@ -21,19 +25,39 @@ except ModuleNotFoundError:
 
 
 @cache
-def _state_of(servers: tuple[str, ...]) -> SharedState:
+def _state_of(servers: tuple[str, ...], fail_open: bool) -> SharedState:
     """Django creates a backend for each thread and task. Those for the same servers wait for a key together."""
-    return SharedState()
+    return SharedState("django", skips_outages=fail_open)
+
+
+class _SentinelPools(ProcessState):
+    """Django's ``pool_class`` for Sentinel URLs. Backends share a pool, so that each does not have to find the primary."""
+
+    def _reset(self) -> None:
+        self._pools: list[tuple[object, Any]] = []  # one for each configuration in the settings
+
+    def from_url(self, url: str, **options: Any) -> Any:
+        pool = next((pool for name, pool in self._pools if name == (url, options)), None)
+        if pool is None:
+            self._pools.append(((url, options), pool := sentinel_pool(url, **options)))
+        return pool
+
+
+_sentinel_pools: Final = _SentinelPools()
 
 
 class HyperCache(RedisCache):  # type: ignore[misc]
-    """Django's Redis backend with fill leases and tags. ``OPTIONS["lease"]`` is the longest time that a default may take."""
+    """Django's Redis backend with fill leases and tags. The ``OPTIONS`` ``lease`` and ``fail_open`` apply to `get_or_set`."""
 
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         options = dict(params.get("OPTIONS", {}))
         self._lease = options.pop("lease", CACHED_LEASE_SECONDS)
+        self._fail_open = bool(options.pop("fail_open", False))
+        if is_sentinel_url(location := server if isinstance(server, str) else ",".join(server)):
+            # Django would split the URL at its commas.
+            server, options["pool_class"] = [location], _sentinel_pools
         super().__init__(server, {**params, "OPTIONS": options})
-        self._shared = _state_of(tuple(self._servers))
+        self._shared = _state_of(tuple(self._servers), self._fail_open)
 
     def get_or_set(
         self,
@@ -101,7 +125,8 @@ class HyperCache(RedisCache):  # type: ignore[misc]
 
     def invalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
         """Delete the keys with one of these tags, or let them expire within ``stale`` seconds. Return their number."""
-        return int(self._cache.get_client(write=True).execute_command(*invalidation(self._make_tags(tags), stale)))
+        transport, prefixed = SyncTransport(self._cache.get_client(write=True), self._shared), self._make_tags(tags)
+        return run_sync(invalidate(transport, invalidation(prefixed, stale), prefixed))
 
     async def ainvalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
         """Like `invalidate_tags`."""
@@ -111,7 +136,9 @@ class HyperCache(RedisCache):  # type: ignore[misc]
         self, transport: type[SyncTransport | AsyncioTransport], key: str, timeout: Any, version: int | None, stale: Duration
     ) -> Fill:
         key = self.make_and_validate_key(key, version=version)
-        policy = Policy.of(self.get_backend_timeout(timeout), stale, self._lease, self._cache._serializer, fail_open=False)
+        policy = Policy.of(
+            self.get_backend_timeout(timeout), stale, self._lease, self._cache._serializer, fail_open=self._fail_open
+        )
         return Fill(transport(self._cache.get_client(key, write=True), self._shared), policy, key)
 
     def _make_tags(self, tags: Tags) -> list[Tag]:

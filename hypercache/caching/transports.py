@@ -6,21 +6,36 @@ The coroutines of `SyncTransport` never suspend, and `run_sync` runs them withou
 from __future__ import annotations
 
 import asyncio
-import inspect
+import contextvars
 import math
+import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
+from random import SystemRandom
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
+from redis import exceptions
 from redis.client import NEVER_DECODE
-from redis.exceptions import RedisClusterException, RedisError
 
-from .limits import CACHED_BLOCKED_MAX_COUNT, CACHED_POLL_SECONDS
+from .clients import address_of, connection_limit, is_async, is_cluster
+from .forking import ProcessState
+from .limits import (
+    CACHED_BLOCKED_MAX_COUNT,
+    CACHED_POLL_SECONDS,
+    PROBE_TASK_MAX_SECONDS,
+    REFRESH_TASKS_MAX_COUNT,
+    REFRESH_THREADS_MAX_COUNT,
+)
+from .local import LocalTier
+from .servers import server_of
+from .statistics import Recorder
 
 _T = TypeVar("_T")
 
@@ -28,21 +43,16 @@ Command = tuple[str | bytes | int, ...]
 Cleanup = Callable[[Any], Command | None]
 """Takes the reply to a cancelled call, and returns the command that undoes its effect, if one is needed."""
 
-_blocked: Final[set[Transport]] = set()
-"""The calls of this process that occupy a connection while they wait."""
+FETCH: Final = "HYPERCACHE.FETCH"
+RELEASE: Final = "HYPERCACHE.RELEASE"
+CLIENT_ERRORS: Final = (exceptions.RedisError, exceptions.RedisClusterException, OSError, RuntimeError, ValueError)
+"""What redis-py raises. Others, such as Celery's time limits, come from signal handlers and must reach the caller."""
+_UNDECODED: Final = {NEVER_DECODE: True}
+_EAGER: Final[dict[str, Any]] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
 
 
-def is_async(client: Any) -> bool:
-    """Return whether a client is one of ``redis.asyncio``."""
-    return inspect.iscoroutinefunction(client.execute_command) or hasattr(client, "__await__")
-
-
-def _connection_limit(client: Any) -> float:
-    """Return how many connections a client may open to one server."""
-    if getattr(client, "single_connection_client", False) or getattr(client, "connection", None) is not None:
-        return 1
-    pool = getattr(client, "connection_pool", None)
-    return getattr(pool, "max_connections", None) or client.get_connection_kwargs().get("max_connections") or math.inf
+class SkippedError(exceptions.ConnectionError):
+    """A request was not sent, because the circuit breaker of its node is open."""
 
 
 def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
@@ -60,12 +70,30 @@ def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
     raise AssertionError("a synchronous call has suspended")
 
 
-class SharedState:
+class _Usage(ProcessState):
+    """The limited resources of this process."""
+
+    def _reset(self) -> None:
+        self.blocked: set[object] = set()  # the calls that occupy a connection while they wait
+        self.refresh_threads = threading.Semaphore(REFRESH_THREADS_MAX_COUNT)
+        self.refresh_tasks: set[asyncio.Future[None]] = set()
+
+
+_usage: Final = _Usage()
+
+
+class SharedState(ProcessState):
     """State shared by the concurrent calls of one cached function or cache backend."""
 
-    def __init__(self) -> None:
-        self.next_warning_at = 0.0  # the monotonic time from which an outage is logged again
-        self.cleanups: set[asyncio.Future[None]] = set()  # the event loop holds only weak references to its tasks
+    def __init__(self, name: str = "", local: LocalTier | None = None, *, skips_outages: bool = False) -> None:
+        self.recorder: Final = Recorder(name)
+        self.local: Final = local
+        self.skips_outages: Final = skips_outages  # whether calls obey the circuit breakers
+        self.cleanups: set[asyncio.Future[Any]] = set()  # the event loop holds only weak references to its tasks
+        super().__init__()
+
+    def _reset(self) -> None:
+        self.retry_at: OrderedDict[str, float] = OrderedDict()  # for the keys whose refresh has failed, oldest first
         self._locks: WeakValueDictionary[object, Any] = WeakValueDictionary()
 
     def lock(self, name: object, create: Callable[[], _T]) -> _T:
@@ -75,65 +103,142 @@ class SharedState:
 
 
 class Transport(ABC):
-    """The I/O of one call."""
+    """The I/O of one function's calls on one client."""
 
     def __init__(self, client: Any, shared: SharedState) -> None:
         self.client: Final = client
         self.shared: Final = shared
+        self.server: Final = server_of(client)
+        self._is_async: Final = is_async(client)
+        self._is_cluster: Final = is_cluster(client)
+        self.probe_seconds: Final = PROBE_TASK_MAX_SECONDS if self._is_async else math.inf
+
+    @staticmethod
+    @abstractmethod
+    async def run(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Return the result of the application's function."""
 
     @abstractmethod
     async def execute(self, command: Command, cleanup: Cleanup | None = None) -> Any:
         """Return a command's reply, undecoded. ``cleanup`` is used if the caller is cancelled meanwhile."""
 
     @abstractmethod
-    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup) -> Any:
+    async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        """Return the replies or errors of commands, with one round trip per node. A cancelled call releases its new leases."""
+
+    @abstractmethod
+    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup | None = None) -> Any:
         """Run ``fetch`` after the other callers that wait for a key, and wait up to ``block_ms`` for a value or a token.
 
         Return the reply, or None if the other callers take over ``seconds``.
         """
 
     @abstractmethod
+    async def result(self, future: Future[_T], seconds: float) -> _T | None:
+        """Return the result of a future, or None after ``seconds``."""
+
+    @abstractmethod
     async def sleep(self, seconds: float) -> None:
         """Wait."""
 
     @abstractmethod
-    async def _request(self, command: Command, *, blocks: bool = False) -> Any:
-        """Send a command and return its reply."""
+    def refresh(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
+        """Start work in the background, with the caller's context variables. Return False if too much is running."""
+
+    @abstractmethod
+    def probe(self, work: Callable[[Transport], Coroutine[Any, Any, None]], on_abort: Callable[[], None]) -> None:
+        """Start work in the background that uses only the transport that it is given. Call ``on_abort`` if it cannot finish."""
+
+    @abstractmethod
+    async def _request(self, send: Callable[[], Any], *, blocks: bool = False) -> Any:
+        """Call a function that uses the client, and return its reply."""
+
+    def node_of(self, key: Any) -> Hashable:
+        """Return the name of a key's circuit breaker."""
+        return address_of(self.client, key) if self._is_cluster else None
+
+    def skip_error(self, key: Any) -> SkippedError | None:
+        """Return an error if a key's node must be skipped."""
+        outages = self.server.breakers.outages
+        outage = outages.get(self.node_of(key)) if outages and self.shared.skips_outages else None
+        return None if outage is None else SkippedError(f"the node is skipped after {outage.cause}")
 
     async def _block_or_poll(self, fetch: Command, block_ms: int) -> Any:
         """Block at the server, unless that would leave too few connections for the calls that store the awaited values."""
-        _blocked.add(self)
+        blocked, call = _usage.blocked, object()
+        blocked.add(call)
         try:
-            if len(_blocked) <= min(CACHED_BLOCKED_MAX_COUNT, _connection_limit(self.client) / 2):
-                return await self._request((*fetch, "BLOCK", block_ms), blocks=True)
+            if len(blocked) <= min(CACHED_BLOCKED_MAX_COUNT, connection_limit(self.client) / 2):
+                return await self._request(partial(self.send, (*fetch, "BLOCK", block_ms)), blocks=True)
         finally:
-            _blocked.discard(self)
-        _, data, token = reply = await self._request(fetch)
+            blocked.discard(call)
+        _, data, token = reply = await self._request(partial(self.send, fetch))
         if data is None and token is None:
             await self.sleep(min(CACHED_POLL_SECONDS, block_ms / 1000))
         return reply
 
-    def _send(self, command: Command) -> Any:
-        options: dict[str, Any] = {NEVER_DECODE: True}
-        if command[0] == "HYPERCACHE.TAG" and hasattr(self.client, "RANDOM"):
-            # A cluster client cannot route a command without keys. Any node passes it on to all primaries.
-            options["target_nodes"] = self.client.RANDOM
-        return self.client.execute_command(*command, **options)
+    def _raise_if_skipped(self, command: Command) -> None:
+        if command[0] == FETCH and (error := self.skip_error(command[1])):
+            raise error
+
+    def send(self, command: Command) -> Any:
+        """Pass a command to the client. Return its undecoded reply, or with an asyncio client a coroutine."""
+        # The breaker may also have opened while the call waited for a lock or a thread.
+        if self.server.breakers.outages:
+            self._raise_if_skipped(command)
+        if self._is_cluster and command[0] == "HYPERCACHE.TAG":
+            return self._send_to_any_node(command)
+        return self.client.execute_command(*command, **_UNDECODED)
+
+    def _send_to_any_node(self, command: Command) -> Any:
+        """Send a command without keys, which a cluster client cannot route. Any node passes it on to all primaries."""
+        if self._is_async:
+            return self.client.execute_command(*command, target_nodes=self.client.RANDOM, **_UNDECODED)
+        # Some versions of the synchronous client ignore RANDOM, and none retries a command for a given node.
+        nodes, outages = self.client.get_nodes(), self.server.breakers.outages
+        *others, last = sorted(nodes, key=lambda node: ((node.host, node.port) in outages, SystemRandom().random()))
+        for node in others:
+            with suppress(exceptions.ConnectionError, exceptions.TimeoutError):
+                return self.client.execute_command(*command, target_nodes=node, **_UNDECODED)
+        return self.client.execute_command(*command, target_nodes=last, **_UNDECODED)
+
+    def _send_all(self, commands: Sequence[Command]) -> Any:
+        pipeline = self.client.pipeline(transaction=False)
+        for command in commands:
+            pipeline.execute_command(*command, **_UNDECODED)
+        return pipeline.execute(raise_on_error=False)
+
+
+def _start_thread(work: Callable[[], object], name: str, *, daemon: bool) -> bool:
+    try:
+        threading.Thread(target=work, name=name, daemon=daemon).start()
+    except RuntimeError:  # the process has too many threads, or is exiting
+        return False
+    return True
 
 
 class SyncTransport(Transport):
     """Blocks the calling thread."""
 
     def __init__(self, client: Any, shared: SharedState) -> None:
-        if is_async(client):
-            raise TypeError("a synchronous function needs a synchronous client, not one of redis.asyncio")
         super().__init__(client, shared)
+        if self._is_async:
+            raise TypeError("a synchronous function needs a synchronous client, not one of redis.asyncio")
+
+    @staticmethod
+    async def run(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """See `Transport.run`."""
+        return function(*args, **kwargs)
 
     async def execute(self, command: Command, cleanup: Cleanup | None = None) -> Any:
         """See `Transport.execute`."""
-        return self._send(command)
+        return self.send(command)
 
-    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup) -> Any:
+    async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        """See `Transport.pipeline`."""
+        return list(self._send_all(commands))
+
+    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup | None = None) -> Any:
         """See `Transport.wait`."""
         lock = self.shared.lock(key, threading.Lock)
         if not lock.acquire(timeout=seconds):
@@ -143,22 +248,69 @@ class SyncTransport(Transport):
         finally:
             lock.release()
 
+    async def result(self, future: Future[_T], seconds: float) -> _T | None:
+        """See `Transport.result`."""
+        with suppress(TimeoutError):
+            return future.result(seconds)
+        return None
+
     async def sleep(self, seconds: float) -> None:
         """See `Transport.sleep`."""
         time.sleep(seconds)
 
-    async def _request(self, command: Command, *, blocks: bool = False) -> Any:
-        return self._send(command)
+    def refresh(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
+        """See `Transport.refresh`. The process waits for the thread when it exits, so that no lease is left behind."""
+        threads, context = _usage.refresh_threads, contextvars.copy_context()
+
+        def run() -> None:
+            try:
+                context.run(run_sync, work())
+            finally:
+                threads.release()
+
+        if not threads.acquire(blocking=False):
+            return False
+        if not (started := _start_thread(run, "hypercache-refresh", daemon=False)):
+            threads.release()
+        return started
+
+    def probe(self, work: Callable[[Transport], Coroutine[Any, Any, None]], on_abort: Callable[[], None]) -> None:
+        """See `Transport.probe`."""
+
+        def run() -> None:
+            try:
+                run_sync(work(self))
+            except Exception:  # noqa: BLE001 - for example, the application has closed the client meanwhile
+                on_abort()
+
+        if not _start_thread(run, "hypercache-probe", daemon=True):
+            on_abort()
+
+    async def _request(self, send: Callable[[], Any], *, blocks: bool = False) -> Any:
+        return send()
 
 
 class AsyncioTransport(Transport):
     """Suspends the calling task. A synchronous client runs in threads."""
 
+    @staticmethod
+    async def run(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """See `Transport.run`."""
+        return await function(*args, **kwargs)
+
     async def execute(self, command: Command, cleanup: Cleanup | None = None) -> Any:
         """See `Transport.execute`."""
-        return await self._shield(self._request(command), cleanup)
+        if self._is_async:
+            return await self._shield(self.send, command, cleanup)
+        # All threads may be waiting for a dead node.
+        self._raise_if_skipped(command)
+        return await self._shield(lambda sent: asyncio.to_thread(self.send, sent), command, cleanup)
 
-    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup) -> Any:
+    async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        """See `Transport.pipeline`."""
+        return list(await self._shield(lambda sent: self._request(partial(self._send_all, sent)), list(commands), None))
+
+    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup | None = None) -> Any:
         """See `Transport.wait`."""
         lock = self.shared.lock((asyncio.get_running_loop(), key), asyncio.Lock)
         try:
@@ -167,41 +319,94 @@ class AsyncioTransport(Transport):
         except TimeoutError:
             return None
         try:
-            return await self._shield(self._block_or_poll(fetch, block_ms), cleanup)
+            return await self._shield(partial(self._block_or_poll, block_ms=block_ms), fetch, cleanup)
         finally:
             lock.release()
+
+    async def result(self, future: Future[_T], seconds: float) -> _T | None:
+        """See `Transport.result`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                return await asyncio.wrap_future(future)
+        return None
 
     async def sleep(self, seconds: float) -> None:
         """See `Transport.sleep`."""
         await asyncio.sleep(seconds)
 
-    async def _request(self, command: Command, *, blocks: bool = False) -> Any:
-        if is_async(self.client):
-            return await self._send(command)
+    def refresh(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
+        """See `Transport.refresh`."""
+        tasks = _usage.refresh_tasks
+        tasks -= {task for task in tasks.copy() if task.get_loop().is_closed()}
+        if has_room := len(tasks) < REFRESH_TASKS_MAX_COUNT:
+            tasks.add(task := asyncio.ensure_future(work()))
+            task.add_done_callback(tasks.discard)
+        return has_room
+
+    def probe(self, work: Callable[[Transport], Coroutine[Any, Any, None]], on_abort: Callable[[], None]) -> None:
+        """See `Transport.probe`."""
+        if self._is_async:
+
+            async def run() -> None:
+                async with asyncio.timeout(self.probe_seconds):
+                    await work(self)
+
+            task = self._keep(asyncio.ensure_future(run()))
+            task.add_done_callback(lambda _: on_abort() if task.cancelled() or task.exception() else None)
+        else:
+            # A thread outlives the event loop, and does not delay its end.
+            SyncTransport(self.client, self.shared).probe(work, on_abort)
+
+    async def _request(self, send: Callable[[], Any], *, blocks: bool = False) -> Any:
+        if self._is_async:
+            return await send()
         if not blocks:
-            return await asyncio.to_thread(self._send, command)
+            return await asyncio.to_thread(send)
         # The default executor has few threads, and the awaited value may need one of them to be stored.
         executor = ThreadPoolExecutor(1, "hypercache-wait")
         try:
-            return await asyncio.get_running_loop().run_in_executor(executor, self._send, command)
+            return await asyncio.get_running_loop().run_in_executor(executor, send)
         finally:
             executor.shutdown(wait=False)
 
-    async def _shield(self, request: Coroutine[Any, Any, Any], cleanup: Cleanup | None) -> Any:
-        """Finish a request even if the caller is cancelled, so that no lease is left behind."""
-        task = asyncio.ensure_future(request)
-        try:
-            return await asyncio.shield(task)
-        except asyncio.CancelledError:
-            cleaning = asyncio.ensure_future(self._clean_up(task, cleanup))
-            self.shared.cleanups.add(cleaning)
-            cleaning.add_done_callback(self.shared.cleanups.discard)
-            raise
+    def _keep(self, task: asyncio.Future[_T]) -> asyncio.Future[_T]:
+        self.shared.cleanups.add(task)
+        task.add_done_callback(self.shared.cleanups.discard)
+        return task
 
-    async def _clean_up(self, task: asyncio.Future[Any], cleanup: Cleanup | None) -> None:
+    async def _shield(self, request: Callable[[Any], Any], sent: Command | list[Command], cleanup: Cleanup | None) -> Any:
+        """Finish ``request(sent)`` even if the caller is cancelled, so that no lease is left behind.
+
+        `asyncio.shield` would take up to two more iterations of the event loop.
+        """
+        loop = asyncio.get_running_loop()
+        waiter = loop.create_future()
+        task = asyncio.Task(_notify(request, sent, waiter), loop=loop, **_EAGER)
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            self._keep(loop.create_task(self._clean_up(task, sent, cleanup)))
+            raise
+        return task.result()
+
+    async def _clean_up(self, task: asyncio.Future[Any], sent: Command | list[Command], cleanup: Cleanup | None) -> None:
         # After an error, the lease times out.
-        with suppress(RedisError, RedisClusterException):
+        with suppress(*CLIENT_ERRORS):
             reply = await task
-            command = None if cleanup is None else cleanup(reply)
-            if command is not None:
-                await self._request(command)
+            pairs = zip(sent, reply, strict=True) if isinstance(sent, list) else [(sent, reply)]
+            undoing = [cleanup(reply)] if cleanup else [_release(*pair) for pair in pairs]
+            if commands := [command for command in undoing if command is not None]:
+                await self._request(partial(self._send_all, commands))
+
+
+async def _notify(request: Callable[[Any], Any], sent: object, waiter: asyncio.Future[None]) -> Any:
+    try:
+        return await request(sent)
+    finally:
+        if not waiter.done():
+            waiter.set_result(None)
+
+
+def _release(command: Command, reply: Any) -> Command | None:
+    """Return the command that releases the lease in a reply, if it has one."""
+    return (RELEASE, command[1], reply[2]) if command[0] == FETCH and isinstance(reply, list) and reply[2] else None

@@ -5,6 +5,12 @@ from typing import Final
 RENAMED: Final = {
     "admin.metrics": {"Figure": "MetricSpec"},
     "admin.prometheus": {"SHOWN_BOUNDS_SECONDS": "EXPORTED_BOUNDS_SECONDS"},
+    "caching.fill": {
+        "Duration": "caching.policy:Duration",
+        "Serializer": "caching.policy:Serializer",
+        "invalidation": "caching.requests:invalidation",
+        "milliseconds": "caching.policy:milliseconds",
+    },
     "changes.acked_stamps": {"Standing": "AcknowledgedStamps"},
     "changes.journal": {"take_changes": "drain_journal"},
     "changes.merge": {"Arbiter": "ConflictResolver", "HeldVersion": "LocalVersion", "vector_told": "received_vector"},

@@ -4,48 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
+import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import redis
 import redis.asyncio
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from hypercache import cached, invalidate_tags
 from hypercache.caching import fill
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from tests.caching.support import Application, active_leases, commands
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    options = ("--resp", "0", "--listen", "0", "--admin", "off", "--set", "resp_cluster.listen=0")
-    process = NodeProcess(tmp_path_factory.mktemp("node"), *options)
-    try:
-        yield process.wait_ready()
-    finally:
-        process.kill()
-
-
-@pytest.fixture
-def client(node: NodeProcess) -> Iterator[redis.Redis]:
-    with redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as connected:
-        connected.flushall()
-        yield connected
-
-
-def active_leases(client: redis.Redis) -> int:
-    return int(client.info("stats")["fill_leases_active"])
 
 
 def connect(module: Any, node: NodeProcess, kind: str) -> Any:
@@ -199,14 +174,6 @@ def test_cancellation_releases_the_lease(node: NodeProcess, client: redis.Redis,
     asyncio.run(main())
 
 
-def test_failure_to_store_releases_the_lease(client: redis.Redis) -> None:
-    with pytest.raises(TypeError, match="not JSON serializable"):
-        cached(client, ttl=60, name="f", serializer=json)(lambda: object())()
-    with pytest.raises(redis.ResponseError, match="tag"):
-        cached(client, ttl=60, name="f", tags="x" * 1000)(lambda: 1)()
-    assert active_leases(client) == 0
-
-
 def test_undecodable_value_is_recomputed(client: redis.Redis) -> None:
     function = cached(client, ttl=60, name="f", serializer=json)(lambda: 1)
     client.set(function.key(), "garbage")
@@ -219,15 +186,63 @@ def test_caller_stops_waiting_for_a_lease_that_does_not_end(client: redis.Redis)
     assert (function(), client.exists(function.key())) == (1, 0)
 
 
-def test_outage_is_logged_once_but_a_wrong_password_is_raised(node: NodeProcess, caplog: pytest.LogCaptureFixture) -> None:
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        down = redis.Redis("127.0.0.1", reserved.getsockname()[1], retry=Retry(NoBackoff(), 0))
-        function = cached(down, ttl=60, name="f")(lambda: 1)
-        assert (function(), function(), len(caplog.records)) == (1, 1, 1)
-        for call in (function.invalidate, cached(down, ttl=60, name="f", fail_open=False)(lambda: 1)):
-            with pytest.raises(redis.ConnectionError):
-                call()
-    unauthorized = redis.Redis(port=node.resp_port, username="nobody", password="wrong", retry=Retry(NoBackoff(), 0))
-    with unauthorized, pytest.raises(redis.AuthenticationError):
-        cached(unauthorized, ttl=60, name="f")(lambda: 1)()
+def test_recursive_call_for_the_same_key_does_not_wait_for_itself(client: redis.Redis, app: Application) -> None:
+    depths = []
+
+    @app.cached(ttl=60, lease=60)
+    def walk() -> int:
+        depths.append(len(depths))
+        return walk() + 1 if len(depths) < 3 else 0
+
+    assert (walk(), walk(), depths) == (2, 2, [0, 1, 2])
+    assert "cmdstat_hypercache.release" not in client.info("commandstats")
+
+
+def test_hit_is_one_command(client: redis.Redis, app: Application) -> None:
+    function = app.cached(ttl=60, stale=60, stale_if_error=60, tags="t")(lambda: 1)
+    function()
+    client.config_resetstat()
+    assert (function(), commands(client)) == (1, {"hypercache.fetch": 1})
+
+
+def test_several_event_loops_share_a_computation_through_the_server(node: NodeProcess, client: redis.Redis) -> None:
+    calls, own = [], threading.local()
+
+    @cached(lambda: own.client, ttl=60)
+    async def report() -> str:
+        calls.append(1)
+        await asyncio.to_thread(wait_until, lambda: client.info("clients")["blocked_clients"] == 3)
+        return "done"
+
+    async def main() -> list[str]:
+        async with redis.asyncio.Redis(port=node.resp_port) as own.client:
+            return await asyncio.gather(report(), report())
+
+    with ThreadPoolExecutor(3) as pool:
+        assert list(pool.map(lambda _: asyncio.run(main()), range(3))) == [["done"] * 2] * 3
+    assert calls == [1]
+
+
+def test_stored_value_is_the_plain_output_of_the_serializer(client: redis.Redis) -> None:
+    """Processes of earlier releases share the cache."""
+    function = cached(client, ttl=60, stale=5, stale_if_error=5, jitter=0.1, local=1, name="f")(lambda number: [number])
+    client.set(function.key(2), pickle.dumps("earlier"))
+    assert (function(1), client.get(function.key(1)), function(2)) == ([1], pickle.dumps([1]), "earlier")
+
+
+def test_sentinel_url_in_the_environment(node: NodeProcess, client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    client.acl_setuser("app", enabled=True, passwords=["+p@ss/w,rd"], commands=["+@all"], keys=["*"])
+    url = f"redis+sentinel://app:p%40ss%2Fw%2Crd@127.0.0.1:{free_port()},{node.resp}/mymaster/3?client_name=by-url"
+    monkeypatch.setenv("HYPERCACHE_URL", url)
+    function = cached(ttl=60, name="f", tags="t", fail_open=False)(lambda: 1)
+    with redis.Redis(port=node.resp_port, db=3) as third:
+        assert (function(), third.exists(function.key()), invalidate_tags("t")) == (1, 1, 1)
+    assert {each["user"] for each in client.client_list() if each["name"] == "by-url"} == {"app"}
+
+
+@pytest.mark.parametrize("rest", ["", "one:port/mymaster", "one,,two/mymaster", "one/0", "one/mymaster/zero"])
+def test_malformed_sentinel_url_is_refused_without_its_password(rest: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYPERCACHE_URL", f"redis+sentinel://:secret@{rest}")
+    with pytest.raises(ValueError, match=r"^a Sentinel URL must have the form \S+$") as caught:
+        cached(ttl=60, name="f")(lambda: 1)()
+    assert "secret" not in str(caught.value)

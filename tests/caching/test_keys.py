@@ -7,6 +7,7 @@ import enum
 import inspect
 import os
 import pickle
+import random
 import subprocess
 import sys
 import typing
@@ -23,6 +24,7 @@ import pytest
 import redis.asyncio
 
 from hypercache import cached, invalidate_tags
+from hypercache.caching import keys
 from hypercache.caching.fill import invalidation
 
 
@@ -138,6 +140,13 @@ def test_wrapper_looks_like_the_function() -> None:
         ({"ttl": float("nan")}, "ttl must be a positive"),
         ({"ttl": 1, "stale": timedelta(seconds=-1)}, "stale must be a non-negative"),
         ({"ttl": None, "stale": 1}, "stale requires a ttl"),
+        ({"ttl": None, "stale_if_error": 1}, "stale_if_error requires a ttl"),
+        ({"ttl": 1, "stale_if_error": True}, "stale_if_error must be a number of seconds"),
+        ({"ttl": 1, "jitter": "0.1"}, "jitter must be a share of the ttl"),
+        ({"ttl": 1, "background": True}, "background requires stale"),
+        ({"ttl": 1, "jitter": 10}, "jitter must be a share of the ttl"),
+        ({"ttl": 1, "local": True}, "local must be the number of results"),
+        ({"ttl": 1, "local": -1}, "local must be the number of results"),
         ({"ttl": 1, "lease": 61}, "lease must be at most 60 seconds"),
         ({"ttl": 1, "tags": ["user:{user.id}"]}, "has no parameter 'user'"),
         ({"ttl": 1, "ignore": ["self"]}, "has no parameter 'self'"),
@@ -149,6 +158,8 @@ def test_invalid_arguments_are_refused_at_decoration(arguments: dict[str, Any], 
 
 
 def test_misuse_is_refused() -> None:
+    with pytest.raises(TypeError, match="ttl must be a number of seconds or a timedelta, not '60'"):
+        cached(ttl="60")  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="is a generator"):
         cached(ttl=1, name="f")(lambda: (yield))
     with pytest.raises(ValueError, match="pass name="):
@@ -163,3 +174,28 @@ def test_misuse_is_refused() -> None:
 
 def test_tag_named_stale_is_not_sent_as_the_option() -> None:
     assert invalidation(["a", "stale", "5"], 0)[2:] == ("a", "5", "stale")
+
+
+@pytest.mark.parametrize("options", [{}, {"ignore": ["a", "é"]}, {"key": lambda *args, **kwargs: (args, kwargs)}])
+def test_precomputed_call_shapes_give_the_keys_of_the_general_binding(
+    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def function(b: Any, /, a: Any, a1: Any = 1.0, *, é: Any = (), a_: Any = None) -> None: ...
+
+    rng, calls = random.Random(1), []
+    values = [None, True, 1, 1.0, -0.0, "%s é'", b"\xff", (1,), (), [1], {"a": 1}, date(2020, 1, 1)]
+    for _ in range(500):
+        count = rng.randint(1, 3)
+        names = ["a"] * (count < 2) + rng.sample(["é", "a_"] + ["a1"] * (count < 3), rng.randint(0, 2))
+        calls.append((rng.choices(values, k=count), {name: rng.choice(values) for name in rng.sample(names, len(names))}))
+
+    def all_keys() -> list[str]:
+        decorated = cached(ttl=1, **options)(function)
+        for args, kwargs in [((), {}), ((1, 2), {"a": 1}), ((1, 2), {"other": 1}), ((1, 2, 3, 4), {})]:
+            with pytest.raises(TypeError, match="argument"):
+                decorated.key(*args, **kwargs)
+        return [decorated.key(*args, **kwargs) for args, kwargs in calls]
+
+    precomputed = all_keys()
+    monkeypatch.setattr(keys, "CALL_SHAPES_MAX_COUNT", 0)
+    assert precomputed == all_keys()

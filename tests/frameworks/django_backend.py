@@ -1,9 +1,12 @@
 """The Django backend `hypercache.caching.django.HyperCache`, in the frameworks' environment: ``django_backend.py URL``."""
 
 import asyncio
+import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from urllib.parse import urlsplit
 
 import redis
 from asgiref.sync import async_to_sync
@@ -14,6 +17,19 @@ URL = sys.argv[1]
 CLIENT = redis.Redis.from_url(URL)
 BACKEND = {"BACKEND": "hypercache.caching.django.HyperCache", "LOCATION": URL, "OPTIONS": {"lease": 20, "socket_timeout": 20}}
 BUILT_IN = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": URL}
+UNUSED = socket.socket()
+UNUSED.bind(("127.0.0.1", 0))
+DOWN = f"127.0.0.1:{UNUSED.getsockname()[1]}"
+SENTINELS = f"redis+sentinel://{DOWN},{urlsplit(URL).netloc}/mymaster/0"
+CACHES = {
+    "default": BACKEND,
+    "other": {**BACKEND, "KEY_PREFIX": "other"},
+    "built_in": BUILT_IN,
+    "sentinel": {**BACKEND, "LOCATION": SENTINELS},
+    "sentinel_list": {**BACKEND, "LOCATION": [SENTINELS]},
+    "down": {**BACKEND, "LOCATION": f"redis://{DOWN}"},
+    "tolerant": {**BACKEND, "LOCATION": f"redis://{DOWN}", "OPTIONS": {"fail_open": True}},
+}
 
 
 def has_waiter() -> bool:
@@ -80,8 +96,23 @@ async def tasks_compute_once() -> None:
     assert (len(calls), await cache.ainvalidate_tags("t"), await cache.aget_or_set("async", "new", 0)) == (1, 1, "new")
 
 
+def sentinel_url_finds_the_primary() -> None:
+    for alias in ("sentinel", "sentinel_list"):
+        assert (caches[alias].get_or_set(alias, 1, tags="s"), cache.get(alias), caches[alias].invalidate_tags("s")) == (1, 1, 1)
+    assert (
+        caches.create_connection("sentinel")._cache.get_client().connection_pool
+        is caches["sentinel"]._cache.get_client().connection_pool
+    )
+
+
+def outage_is_raised_unless_the_backend_fails_open() -> None:
+    assert [caches["tolerant"].get_or_set("k", 1), asyncio.run(caches["tolerant"].aget_or_set("k", 2))] == [1, 2]
+    with suppress(redis.ConnectionError):
+        raise AssertionError(caches["down"].get_or_set("k", 1))
+
+
 if __name__ == "__main__":
-    settings.configure(CACHES={"default": BACKEND, "other": {**BACKEND, "KEY_PREFIX": "other"}, "built_in": BUILT_IN})
+    settings.configure(CACHES=CACHES)
     cache.clear()
     behaves_like_the_built_in_backend()
     threads_compute_once()
@@ -89,4 +120,6 @@ if __name__ == "__main__":
     tags_survive_increments()
     overtaken_refresh_returns_the_newest_value()
     asyncio.run(tasks_compute_once())
+    sentinel_url_finds_the_primary()
+    outage_is_raised_unless_the_backend_fails_open()
     assert "twisted" not in sys.modules

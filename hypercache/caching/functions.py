@@ -1,0 +1,203 @@
+"""The objects that `cached` returns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial, update_wrapper
+from time import monotonic
+from types import MethodType
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+
+from redis.exceptions import RedisClusterException, RedisError
+
+from .clients import Client, resolve
+from .fill import Fill, deserialize, value_of_hit
+from .keys import CallKeys, Tag
+from .local import MISSING, LocalTier
+from .policy import Duration, Policy
+from .requests import delete, invalidate, invalidation
+from .statistics import Statistics
+from .transports import CLIENT_ERRORS, FETCH, AsyncioTransport, SharedState, SyncTransport, Transport, run_sync
+
+_P = ParamSpec("_P")
+_Q = ParamSpec("_Q")
+_R = TypeVar("_R")
+
+
+class FunctionCache:
+    """The cache of one function, which its bound methods share. Its methods take the bound instance as the first of ``args``."""
+
+    def __init__(
+        self, function: Callable[..., Any], client: Client | Callable[[], Client] | None, keys: CallKeys, policy: Policy, local: int
+    ) -> None:
+        self.function = function
+        self.keys = keys
+        self._client = client
+        self._policy = policy
+        self._local = LocalTier(local, policy.kept_ms, partial(deserialize, policy)) if local else None
+        self.shared = SharedState(keys.name, self._local, skips_outages=policy.fail_open)
+        self._last_transport: Transport | None = None
+
+    def connect(self, kind: type[Transport]) -> Transport:
+        """Return the transport for the current client."""
+        transport, client = self._last_transport, resolve(self._client)
+        if transport is None or transport.client is not client:
+            transport = self._last_transport = kind(client, self.shared)
+        return transport
+
+    def transport(self, kind: type[Transport]) -> Transport | None:
+        """Like `connect`, but return None if a client factory fails and the policy tolerates that."""
+        transport = self._last_transport
+        if transport is not None and transport.client is self._client:
+            return transport
+        try:
+            return self.connect(kind)
+        except (RedisError, RedisClusterException) as error:
+            self.shared.recorder.record("error")
+            if not self._policy.fail_open:
+                raise
+            self.shared.recorder.warn("%s runs without the cache, because there is no client: %s", self.keys.name, error)
+            return None
+
+    def get_locally(self, transport: Transport, key: str, began: float) -> Any:
+        """Return the local copy of a key's value, or `MISSING`."""
+        value = MISSING if self._local is None else self._local.get((transport.server.trackers, key), began)
+        if value is not MISSING:
+            self.shared.recorder.record("local_hit", monotonic() - began)
+        return value
+
+    def call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Return the result of a synchronous function. Hits are handled here, because a coroutine would cost too much time."""
+        began, key = monotonic(), self.keys.key(args, kwargs)
+        transport = self.transport(SyncTransport)
+        if transport is None:
+            return self.function(*args, **kwargs)
+        if self._local is not None and (value := self.get_locally(transport, key, began)) is not MISSING:
+            return value
+        try:
+            reply = transport.send((FETCH, key, *self._policy.fetch_arguments))
+        except CLIENT_ERRORS as error:
+            reply = error
+        value = value_of_hit(transport, self._policy, key, reply, began)
+        return run_sync(self._fill(transport, key, reply, began, args, kwargs)) if value is MISSING else value
+
+    async def call_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Like `call`, for a coroutine function."""
+        began, key = monotonic(), self.keys.key(args, kwargs)
+        transport = self.transport(AsyncioTransport)
+        if transport is None:
+            return await self.function(*args, **kwargs)
+        if self._local is not None and (value := self.get_locally(transport, key, began)) is not MISSING:
+            return value
+        try:
+            reply = await transport.execute((FETCH, key, *self._policy.fetch_arguments))
+        except CLIENT_ERRORS as error:
+            reply = error
+        value = value_of_hit(transport, self._policy, key, reply, began)
+        return await self._fill(transport, key, reply, began, args, kwargs) if value is MISSING else value
+
+    async def _fill(
+        self, transport: Transport, key: str, reply: Any, began: float, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        compute, tags = partial(transport.run, self.function, args, kwargs), partial(self.keys.tags, args, kwargs)
+        return await Fill(transport, self._policy, key, began).get(compute, tags, reply=reply)
+
+
+class Wrapper(Generic[_P]):
+    """Looks like the function that it wraps to `inspect`, `typing` and `pickle`, and binds like it."""
+
+    def __init__(self, cache: FunctionCache) -> None:
+        update_wrapper(self, cache.function, updated=())  # type: ignore[arg-type]
+        self._cache = cache
+        self._bound: tuple[object, ...] = ()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.__dict__.get("__wrapped__"), name)
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        return (getattr, (*self._bound, self.__name__)) if self._bound else str(self.__qualname__)
+
+    def __repr__(self) -> str:
+        return f"<cached {self.__wrapped__!r}>"
+
+    def _bind(self, instance: object) -> Self:
+        if instance is None or self._bound:
+            return self
+        bound = object.__new__(type(self))
+        bound.__dict__ = attributes = self.__dict__.copy()
+        attributes["_bound"], attributes["__wrapped__"] = (instance,), MethodType(attributes["__wrapped__"], instance)
+        return bound
+
+    def cache_stats(self) -> Statistics:
+        """Return the function's counters in this process."""
+        return self._cache.shared.recorder.statistics()
+
+
+class SyncWrapper(Wrapper[_P]):
+    """The methods of all synchronous functions with a cache."""
+
+    def invalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
+        """Call `invalidate_tags` with this function's client."""
+        return run_sync(invalidate(self._cache.connect(SyncTransport), invalidation(tags, stale), tags))
+
+
+class AsyncWrapper(Wrapper[_P]):
+    """The methods of all coroutine functions with a cache."""
+
+    async def invalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
+        """Call `invalidate_tags` with this function's client."""
+        return await invalidate(self._cache.connect(AsyncioTransport), invalidation(tags, stale), tags)
+
+
+class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
+    """A synchronous function with a cache."""
+
+    def __call__(self, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        """Return the cached result, or call the function."""
+        result: _R = self._cache.call(self._bound + args, kwargs)
+        return result
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Self: ...
+    @overload
+    def __get__(
+        self: CachedFunction[Concatenate[Any, _Q], _R], instance: object, owner: type | None = None
+    ) -> CachedFunction[_Q, _R]: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        """Bind the first argument of a method."""
+        return self._bind(instance)
+
+    def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
+        """Return the key under which the result for these arguments is cached."""
+        return self._cache.keys.key(self._bound + args, kwargs)
+
+    def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
+        """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
+        return bool(run_sync(delete(self._cache.connect(SyncTransport), [self.key(*args, **kwargs)])))
+
+
+class AsyncCachedFunction(AsyncWrapper[_P], Generic[_P, _R]):
+    """A coroutine function with a cache."""
+
+    async def __call__(self, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        """Return the cached result, or await the function."""
+        result: _R = await self._cache.call_async(self._bound + args, kwargs)
+        return result
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> Self: ...
+    @overload
+    def __get__(
+        self: AsyncCachedFunction[Concatenate[Any, _Q], _R], instance: object, owner: type | None = None
+    ) -> AsyncCachedFunction[_Q, _R]: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        """Bind the first argument of a method."""
+        return self._bind(instance)
+
+    def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
+        """Return the key under which the result for these arguments is cached."""
+        return self._cache.keys.key(self._bound + args, kwargs)
+
+    async def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
+        """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
+        return bool(await delete(self._cache.connect(AsyncioTransport), [self.key(*args, **kwargs)]))
