@@ -132,8 +132,10 @@ def address_of(client: Any, key: str) -> Address | None:
 
 def tracking_connection(client: Any, address: Address | None) -> Any:
     """Return a new synchronous RESP3 connection with the store, credentials and TLS options of any kind of client."""
-    given = client.get_connection_kwargs()
-    kind = getattr(getattr(client, "connection_pool", None), "connection_class", None) or given.get("connection_class", object)
+    given, pool = client.get_connection_kwargs(), getattr(client, "connection_pool", None)
+    if address is None and (is_cluster(client) or hasattr(pool, "master_address")):
+        raise LookupError("the client does not know the primary")
+    kind = getattr(pool, "connection_class", None) or given.get("connection_class", object)
     names = ("db", "client_name", "encoding", "encoding_errors", *_CREDENTIALS)
     options = {name: given[name] for name in names if name in given}
     # Some versions of the hiredis parser mistake replies for push messages.

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from collections.abc import Iterable
 from functools import cache
 from typing import Any, Final
 
 from .clients import is_sentinel_url, sentinel_pool
 from .fill import Fill
 from .forking import ProcessState
+from .invalidations import own_invalidations
 from .keys import Tag, Tags, tag_list
 from .limits import CACHED_LEASE_SECONDS
 from .policy import Duration, Policy
@@ -104,6 +106,21 @@ class HyperCache(RedisCache):  # type: ignore[misc]
             return await compute() if value is self._missing_key else value
         fill = self._fill(AsyncioTransport, key, timeout, version, stale)
         return await fill.get(compute, lambda: self._make_tags(tags), rereads=True)
+
+    def delete(self, key: str, version: int | None = None) -> bool:
+        """Delete a key. Even if that fails, no later call of this process joins a computation that is running."""
+        try:
+            return bool(super().delete(key, version))
+        finally:
+            own_invalidations.add([self.make_key(key, version)])
+
+    def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
+        """Like `delete`, for several keys."""
+        keys = list(keys)
+        try:
+            super().delete_many(keys, version)
+        finally:
+            own_invalidations.add(self.make_key(key, version) for key in keys)
 
     async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         """Like ``incr``. Django's default overwrites the key, which would remove its tags."""

@@ -190,7 +190,8 @@ class Batch:
             if computing := _in_state(State.COMPUTE, items):
                 await self._compute_or_fall_back(computing)
             elif joined := _in_state(State.JOINED, items):
-                await self._join(joined[0])
+                for item in joined:
+                    await self._join(item)
             elif waiting := _in_state(State.WAIT, items):
                 await self._wait(waiting)
 

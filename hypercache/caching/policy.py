@@ -39,8 +39,8 @@ def milliseconds(duration: Duration, name: str, *, may_be_zero: bool = False) ->
     return math.ceil(round(seconds * 1000, 6))
 
 
-def _seconds(duration: object, name: str) -> Any:
-    if not isinstance(duration, timedelta | Number):
+def _seconds(duration: Duration, name: str) -> float:
+    if not isinstance(duration, timedelta | float | Number):
         raise TypeError(f"{name} must be a number of seconds or a timedelta, not {duration!r}")
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 

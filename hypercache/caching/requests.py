@@ -139,4 +139,5 @@ async def _probe(node: Hashable, lost: set[str], transport: Transport) -> None:
     while lost:
         # This changes no key, but ends the lease on a missing one.
         replies = await _replies(transport, [("PEXPIRE", key, 1, "GT") for key in lost])
-        lost = transport.server.breakers.end_probe(node, None if any(map(_is_outage, replies)) else lost)
+        has_failed = any(_is_outage(reply) or _is_exhausted(reply) for reply in replies)
+        lost = transport.server.breakers.end_probe(node, None if has_failed else lost)

@@ -67,7 +67,7 @@ class Trackers(ProcessState, Warnings):
                 try:
                     tracker = self._trackers[address] = Tracker(self, tracking_connection(client, address))
                 except Exception as error:  # noqa: BLE001 - the call has its value already
-                    self.warn("the local tier cannot start its thread: %s", error)
+                    self.warn("the local tier cannot connect: %s", error)
                     return
         tracker.want(tier, key, data)
 
@@ -174,10 +174,8 @@ class Tracker:
         return reply
 
     def _read(self) -> Any:
-        try:
-            return self._connection.read_response(disable_decoding=True, push_request=True)
-        except ResponseError as error:
-            return error
+        """Return a reply, an error reply or `_PUSH`. A connection of redis-py 5 drops ``push_request`` if hiredis is installed."""
+        return self._connection._parser.read_response(disable_decoding=True, push_request=True)
 
     def _invalidate(self, message: list[Any]) -> object:
         if message[1] is None:

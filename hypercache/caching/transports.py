@@ -187,20 +187,28 @@ class Transport(ABC):
         if self.server.breakers.outages:
             self._raise_if_skipped(command)
         if self._is_cluster and command[0] == "HYPERCACHE.TAG":
-            return self._send_to_any_node(command)
+            sending = self._send_to_any_node(command)
+            return sending if self._is_async else run_sync(sending)
         return self.client.execute_command(*command, **_UNDECODED)
 
-    def _send_to_any_node(self, command: Command) -> Any:
-        """Send a command without keys, which a cluster client cannot route. Any node passes it on to all primaries."""
+    async def _send_to_any_node(self, command: Command) -> Any:
+        """Send a command without keys, which a cluster client cannot route. Any node passes it on to all primaries.
+
+        redis-py 7.1 to 8.1 fail with ``target_nodes=RANDOM``, and no version tries another node if it is given one.
+        """
+
+        async def send_to(node: Any) -> Any:
+            reply = self.client.execute_command(*command, target_nodes=node, **_UNDECODED)
+            return await reply if self._is_async else reply
+
         if self._is_async:
-            return self.client.execute_command(*command, target_nodes=self.client.RANDOM, **_UNDECODED)
-        # Some versions of the synchronous client ignore RANDOM, and none retries a command for a given node.
+            await self.client.initialize()
         nodes, outages = self.client.get_nodes(), self.server.breakers.outages
         *others, last = sorted(nodes, key=lambda node: ((node.host, node.port) in outages, SystemRandom().random()))
         for node in others:
             with suppress(exceptions.ConnectionError, exceptions.TimeoutError):
-                return self.client.execute_command(*command, target_nodes=node, **_UNDECODED)
-        return self.client.execute_command(*command, target_nodes=last, **_UNDECODED)
+                return await send_to(node)
+        return await send_to(last)
 
     def _send_all(self, commands: Sequence[Command]) -> Any:
         pipeline = self.client.pipeline(transaction=False)
@@ -325,6 +333,8 @@ class AsyncioTransport(Transport):
 
     async def result(self, future: Future[_T], seconds: float) -> _T | None:
         """See `Transport.result`."""
+        if future.done():
+            return future.result()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 return await asyncio.wrap_future(future)

@@ -77,6 +77,7 @@ async def main() -> None:
         await check(client, is_async=True)
     for client in clients(redis.asyncio):
         await check(client, is_async=True)
+        await client.aclose()
 
 
 def annotation_of_a_type_checker_is_not_evaluated() -> None:
@@ -93,7 +94,7 @@ def annotation_of_a_type_checker_is_not_evaluated() -> None:
 
 
 if __name__ == "__main__":
-    logging.basicConfig(stream=sys.stdout)
+    logging.getLogger("hypercache.caching").addHandler(logging.StreamHandler(sys.stdout))
     asyncio.run(main())
     if sys.version_info >= (3, 14):
         annotation_of_a_type_checker_is_not_evaluated()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -13,7 +14,7 @@ import redis.asyncio
 
 from hypercache import cached_batch
 from tests.caching.support import Application, active_leases, commands, copy_locally
-from tests.conftest import wait_until
+from tests.conftest import free_port, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
 
@@ -150,3 +151,18 @@ def test_ids_of_another_type_in_the_result_are_logged(app: Application, caplog: 
     function = app.cached_batch(ttl=60)(lambda ids: {int(each): 0 for each in ids if each})
     assert (function([0, 1]), caplog.text) == ({1: 0}, "")
     assert (function(["2"]), "but not '2'; the types of the ids may differ" in caplog.text) == ({}, True)
+
+
+def test_overlapping_batches_share_their_computations_during_an_outage(app: Application) -> None:
+    calls, finish = [], threading.Event()
+
+    @app.cached_batch(app.connect(port=free_port()), ttl=60)
+    def function(ids: list[int]) -> dict[int, int]:
+        calls.append(ids)
+        finish.wait() if len(calls) == 1 else finish.set()
+        return {each: -each for each in ids if each}
+
+    with ThreadPoolExecutor(1) as pool:
+        first = pool.submit(function, [0, 1, 2])
+        wait_until(lambda: calls)
+        assert (function([3, 2, 1, 0]), first.result(), calls) == ({3: -3, 2: -2, 1: -1}, {1: -1, 2: -2}, [[0, 1, 2], [3]])

@@ -111,6 +111,18 @@ def outage_is_raised_unless_the_backend_fails_open() -> None:
         raise AssertionError(caches["down"].get_or_set("k", 1))
 
 
+async def failed_delete_detaches_a_running_computation() -> None:
+    tolerant = caches["tolerant"]
+    for delete in (lambda: tolerant.delete("row"), lambda: tolerant.delete_many(["row"])):
+        started = asyncio.Event()
+        early = asyncio.ensure_future(tolerant.aget_or_set("row", lambda started=started: started.set() or asyncio.Future()))
+        await started.wait()
+        with suppress(redis.ConnectionError):
+            delete()
+        assert await asyncio.wait_for(tolerant.aget_or_set("row", "new"), 10) == "new"
+        early.cancel()
+
+
 if __name__ == "__main__":
     settings.configure(CACHES=CACHES)
     cache.clear()
@@ -122,4 +134,5 @@ if __name__ == "__main__":
     asyncio.run(tasks_compute_once())
     sentinel_url_finds_the_primary()
     outage_is_raised_unless_the_backend_fails_open()
+    asyncio.run(failed_delete_detaches_a_running_computation())
     assert "twisted" not in sys.modules
