@@ -30,6 +30,7 @@ NAMES = (
     "storage",
     "transfer",
     "tags",
+    "caching",
     "cluster",
     "cluster_clients",
     "rebalance",
