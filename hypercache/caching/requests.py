@@ -15,10 +15,16 @@ from .keys import Tag, tag_list
 from .limits import CACHED_POOL_RETRY_SECONDS
 from .policy import Duration, milliseconds
 from .statistics import describe
-from .transports import CLIENT_ERRORS, Command, SkippedError, Transport
+from .transports import CLIENT_ERRORS, RACE_ERRORS, Command, SkippedError, Transport
 
 LEASED_TO_ANOTHER: Final = [b"miss", None, None]
-_OUTAGES: Final = (exceptions.ConnectionError, exceptions.TimeoutError, exceptions.ClusterError, exceptions.RedisClusterException)
+_OUTAGES: Final = (
+    exceptions.ConnectionError,
+    exceptions.TimeoutError,
+    exceptions.ClusterError,
+    exceptions.RedisClusterException,
+    *RACE_ERRORS,
+)
 
 
 def invalidation(tags: Sequence[Tag], stale: Duration) -> Command:
@@ -136,6 +142,8 @@ async def _replies(transport: Transport, commands: Sequence[Command]) -> list[An
 
 
 async def _probe(node: Hashable, lost: set[str], transport: Transport) -> None:
+    # One key goes first, because the pipelines of some cluster clients do not reload the slots after an error.
+    lost = {lost.pop()}
     while lost:
         # This changes no key, but ends the lease on a missing one.
         replies = await _replies(transport, [("PEXPIRE", key, 1, "GT") for key in lost])

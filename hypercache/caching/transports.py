@@ -45,7 +45,9 @@ Cleanup = Callable[[Any], Command | None]
 
 FETCH: Final = "HYPERCACHE.FETCH"
 RELEASE: Final = "HYPERCACHE.RELEASE"
-CLIENT_ERRORS: Final = (exceptions.RedisError, exceptions.RedisClusterException, OSError, RuntimeError, ValueError)
+RACE_ERRORS: Final = (OSError, AttributeError, LookupError)
+"""What some versions of redis-py raise if they close a connection or reload the slots while another request is running."""
+CLIENT_ERRORS: Final = (exceptions.RedisError, exceptions.RedisClusterException, RuntimeError, TypeError, ValueError, *RACE_ERRORS)
 """What redis-py raises. Others, such as Celery's time limits, come from signal handlers and must reach the caller."""
 _UNDECODED: Final = {NEVER_DECODE: True}
 _EAGER: Final[dict[str, Any]] = {"eager_start": True} if sys.version_info >= (3, 12) else {}

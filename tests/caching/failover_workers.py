@@ -15,6 +15,7 @@ import redis
 import redis.asyncio
 
 from hypercache import cached, cached_batch
+from hypercache.caching.transports import CLIENT_ERRORS
 
 KEYS_COUNT = 24
 CALLERS_COUNT = 3
@@ -116,7 +117,7 @@ class Worker:
                 while not self.stop.value:
                     try:
                         function.invalidate_tags(f"row:{number}") if by_tag else function.invalidate(number)
-                    except (redis.RedisError, redis.exceptions.RedisClusterException):
+                    except CLIENT_ERRORS:
                         time.sleep(0.05)
                     else:
                         self.acknowledged[number] = self.versions[number]

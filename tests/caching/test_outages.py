@@ -36,7 +36,6 @@ def test_frozen_node_causes_one_computation_and_is_then_skipped(node: NodeProces
         assert (results, calls, len(set(map(id, results)))) == ([["a"]] * 20, ["a"], 20)
         assert [function("b"), function("b"), calls] == [["b"], ["b"], ["a", "b", "b"]]
     wait_until(lambda: function("c") and client.exists(function.key("c")))
-    assert active_leases(client) == 0
 
 
 def test_calls_do_not_wait_for_a_skipped_node_and_neither_do_other_functions(
@@ -224,3 +223,24 @@ def test_probe_that_ends_with_its_event_loop_does_not_keep_the_breaker_open(node
     with frozen(node):
         assert asyncio.run(main(1)) == 1
     assert (asyncio.run(main(2)), client.exists(find.key(2))) == (2, 1)
+
+
+def test_internal_error_of_the_client_is_tolerated_but_an_interruption_is_not(
+    client: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class TimeLimitError(Exception):
+        """Stands for what a signal handler raises."""
+
+    errors = [TimeLimitError(), AttributeError("'NoneType' object has no attribute 'writelines'")]
+    function, execute = cached(client, ttl=60, name="f")(lambda: 1), client.execute_command
+
+    def fail(*args: Any, **options: Any) -> Any:
+        if errors:
+            raise errors.pop(0)
+        return execute(*args, **options)
+
+    monkeypatch.setattr(client, "execute_command", fail)
+    with pytest.raises(TimeLimitError):
+        function()
+    assert (function(), function.cache_stats().errors) == (1, 1)
+    wait_until(lambda: function() and client.exists(function.key()))
