@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import ANSWERS_DELAY_SECONDS
+from hypercache.limits import ANSWERS_DELAY_SECONDS, WAIT_RESPONSE_SECONDS
 from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
 
@@ -166,6 +166,21 @@ def test_a_pipelined_wait_does_not_run_the_python_command(cluster, primary, monk
     assert ask_all(cluster, client, *commands) == [b"OK", 2]
     monkeypatch.delattr("hypercache.resp.commands.cluster.wait._parse_timeout")
     assert ask_all(cluster, client, *commands) == [b"OK", 2]
+
+
+@needs_core
+@pytest.mark.parametrize(("tracks", "timeout_ms", "is_held"), [(False, 0, True), (False, 100, False), (True, 0, False)])
+def test_the_reply_before_a_wait_is_held_only_briefly_and_if_nothing_can_overtake_it(cluster, tracks, timeout_ms, is_held):
+    client = cluster.client(1)
+    if tracks:
+        client.ask("HELLO", 3)
+        assert client.ask("CLIENT", "TRACKING", "ON") == b"OK"
+    withhold_from_replicas(cluster, 1)
+    replies = client.send_all(("SET", cluster.key_of(1), 1), ("WAIT", 1, timeout_ms))
+    cluster.run(0.05)
+    assert replies == ([] if is_held else [b"OK"])
+    cluster.run(WAIT_RESPONSE_SECONDS)
+    assert replies[0] == b"OK"
 
 
 def test_wait_is_woken_by_an_ack_that_it_has_requested(cluster):

@@ -345,6 +345,8 @@ cdef class Engine:
                     to_skip -= 1
                     continue
                 if others is None and self.try_pending_batch(base, size, requests, i, found):
+                    if requests[i].op == self.core.wait_op:
+                        hold_earlier_replies(self, &requests[i], out)
                     return reader.leave(self.pending.end_at)
                 # On a sharded store or one with a source, once a request has fallen back the following ones do too, so that they
                 # are forwarded or loaded together.

@@ -2,7 +2,8 @@
 #
 # The core only makes the first query early, for many clients at once, and leaves the count in each client's session:
 #
-# - After local writes, the WAITs of a round stay in their clients' input until one `ReplicaCount` has ended.
+# - After local writes, the WAITs of a round stay in their clients' input until one `ReplicaCount` has ended. So do the
+#   replies to those writes.
 # - If WAIT follows forwarded writes in a client's input, the message with those writes ends with HYPERCACHE.COPIED. The primary
 #   answers that with a `ReplicaCount` too.
 #
@@ -130,6 +131,15 @@ cdef bint start_replica_count(Engine engine, Request* request) except -1:
     timeout_ms = min(timeout_ms or WAIT_RESPONSE_MS, WAIT_RESPONSE_MS)
     count_for(engine, copies, replicas, timeout_ms).batches.append(pending)
     return True
+
+
+cdef int hold_earlier_replies(Engine engine, Request* request, OutputBuffer* out) except -1:
+    """Keep the replies before a stalled WAIT, so that they share a write with its reply. No push message may overtake them."""
+    if 0 < out.size <= READ_BYTES and engine.large_strings is None and not (engine.tracks or engine.listens):
+        if replicas_to_query(engine, request):
+            add(&engine.pending.own, out.ptr, out.size)
+            out.size = 0
+    return 0
 
 
 cdef ReplicaCount count_for(Engine engine, copies, int64_t replicas, int64_t timeout_ms):
