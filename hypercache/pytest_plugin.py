@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
@@ -81,6 +82,8 @@ class _Clusters:
             if each != _DEFAULT:
                 self._clusters[each].stop()
         cluster.reset()
+        for library in filter(None, map(sys.modules.get, ("hypercache.caching", "hypercache_caching"))):
+            library.clear_process_state()
         nodes = [
             RunningNode(HOST, member.ports["resp"], cluster.local.ca, cluster.password or None, member.pid)
             for member in cluster.local.members

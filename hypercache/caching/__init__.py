@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from .batches import AsyncCachedBatchFunction, CachedBatchFunction
     from .decorator import cached, cached_batch, invalidate_tags
+    from .forking import clear_process_state
     from .functions import AsyncCachedFunction, CachedFunction
     from .statistics import Statistics, add_listener, remove_listener
 
@@ -22,15 +23,16 @@ __all__ = [
     "add_listener",
     "cached",
     "cached_batch",
+    "clear_process_state",
     "invalidate_tags",
     "remove_listener",
 ]
+_MODULES = dict.fromkeys(("Statistics", "add_listener", "remove_listener"), ".statistics") | {"clear_process_state": ".forking"}
 
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        module = ".statistics" if name in ("Statistics", "add_listener", "remove_listener") else ".decorator"
-        return getattr(import_module(module, __name__), name)
+        return getattr(import_module(_MODULES.get(name, ".decorator"), __name__), name)
     if name in ("decorator", "fill", "keys", "transports"):
         return import_module(f".{name}", __name__)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -77,9 +77,10 @@ class BatchCache(FunctionCache):
                 raise TypeError(f"{self.keys.name} must return a mapping from id to result, not a {type(results).__qualname__}")
             values = [results.get(item.argument, ABSENT) for item in missing]
             absent = [item.argument for item, value in zip(missing, values, strict=True) if value is ABSENT]
-            if absent and len(results) > len(missing) - len(absent):
-                message = "%s has returned ids that were not requested, but not %r; the types of the ids may differ"
-                self.shared.recorder.warn(message, self.keys.name, absent[0])
+            # Ids from a URL are strings. They must not be cached as absent because the function has converted them.
+            if absent and (converted := {str(each): each for each in results}).keys() & map(str, absent):
+                requested = next(each for each in absent if str(each) in converted)
+                raise TypeError(f"{self.keys.name} has returned the id {converted[str(requested)]!r} instead of {requested!r}")
             return values
 
         remote = list(items.values())

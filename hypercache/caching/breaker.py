@@ -32,6 +32,11 @@ class Breakers(ProcessState):
         self._lock = threading.RLock()
         self.outages: dict[Hashable, Outage] = {}
 
+    def forget(self) -> None:
+        """Close all breakers."""
+        with self._lock:
+            self.outages.clear()
+
     def open(self, node: Hashable, cause: str, lost_key: str) -> None:
         """Record that a request for a key has failed or was not sent."""
         with self._lock:

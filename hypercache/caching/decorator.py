@@ -76,7 +76,7 @@ def cached(
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
     )
-    _check_client(client)
+    _check_types(client, key, serializer)
 
     def decorate(function: Callable[..., Any]) -> Any:
         wrapper = AsyncCachedFunction if _is_coroutine_function(function) else CachedFunction
@@ -111,7 +111,7 @@ def cached_batch(
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
     )
-    _check_client(client)
+    _check_types(client, key, serializer)
 
     def decorate(function: Callable[..., Any]) -> Any:
         wrapper = AsyncCachedBatchFunction if _is_coroutine_function(function) else CachedBatchFunction
@@ -120,9 +120,15 @@ def cached_batch(
     return decorate
 
 
-def _check_client(client: object) -> None:
+def _check_types(client: object, key: object, serializer: object) -> None:
     if isinstance(client, str):
         raise TypeError("client must be a redis-py client; use redis.Redis.from_url for a URL")
+    if not (client is None or callable(client) or hasattr(client, "execute_command")):
+        raise TypeError(f"client must be a redis-py client or a function that returns one, not a {type(client).__qualname__}")
+    if not (key is None or callable(key)):
+        raise TypeError(f"key must be a function of the arguments, not {key!r}")
+    if not (hasattr(serializer, "dumps") and hasattr(serializer, "loads")):
+        raise TypeError(f"serializer must have dumps and loads, as the module json does, but is {serializer!r}")
 
 
 def _is_coroutine_function(function: Callable[..., Any]) -> bool:

@@ -1,4 +1,4 @@
-"""Resets the library's state in a forked process, which inherits locks and sockets, but not the threads that use them."""
+"""Resets the library's state: between tests, and in a forked process, which inherits locks and sockets but not their threads."""
 
 from __future__ import annotations
 
@@ -21,6 +21,15 @@ class ProcessState(ABC):
     @abstractmethod
     def _reset(self) -> None:
         """Create the initial state, including new locks."""
+
+    def forget(self) -> None:  # noqa: B027 - most state does not affect a call's result
+        """Drop what is known about the servers. Other threads may be running."""
+
+
+def clear_process_state() -> None:
+    """Discard all local copies and shared results, and close the circuit breakers. Call it between tests."""
+    for instance in list(_instances):
+        instance.forget()
 
 
 def reset_if_forked() -> None:

@@ -22,6 +22,13 @@ class Invalidations(ProcessState):
         self._numbers: OrderedDict[bytes, int] = OrderedDict()  # the last invalidation of each name, oldest first
         self._forgotten = self.count  # the number of the last invalidation that has been dropped
 
+    def forget(self) -> None:
+        """Record an invalidation of everything."""
+        with self._lock:
+            self.count += 1
+            self._numbers.clear()
+            self._forgotten = self.count
+
     def add(self, names: Iterable[Tag]) -> None:
         """Record an invalidation. Call it after the server's reply, because a read before that may find the old value."""
         with self._lock:

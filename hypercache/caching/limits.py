@@ -61,3 +61,6 @@ LOCAL_PENDING_MAX_COUNT: Final = 1000
 
 CALL_SHAPES_MAX_COUNT: Final = 64
 """The combinations of positional and named arguments per function that are bound once. Others are bound at each call."""
+
+ERROR_TEXT_MAX_COUNT: Final = 300
+"""The characters of an error in a warning. The middle is left out: Sentinel's errors list each client, and end with the cause."""

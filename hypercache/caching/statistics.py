@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, get_args
 
 from .forking import ProcessState
-from .limits import CACHED_WARNING_SECONDS
+from .limits import CACHED_WARNING_SECONDS, ERROR_TEXT_MAX_COUNT
 
 Event = Literal["hit", "local_hit", "miss", "stale", "error", "computation", "failure"]
 Listener = Callable[[str, Event, float], object]
@@ -48,7 +48,8 @@ def remove_listener(listener: Listener) -> None:
 
 def describe(error: Exception) -> str:
     """Return an error's class and message. The ``repr`` of redis-py's errors may omit the message."""
-    return f"{type(error).__name__}: {error}"
+    text, half = f"{type(error).__name__}: {error}", ERROR_TEXT_MAX_COUNT // 2
+    return text if len(text) <= ERROR_TEXT_MAX_COUNT else f"{text[:half]} ... {text[-half:]}"
 
 
 class Warnings:

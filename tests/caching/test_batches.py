@@ -147,10 +147,12 @@ def test_ids_may_be_any_parameter_of_a_method(client: redis.Redis) -> None:
         cached_batch(ttl=60, ignore="session", name="f")(lambda session, ids: {})
 
 
-def test_ids_of_another_type_in_the_result_are_logged(app: Application, caplog: pytest.LogCaptureFixture) -> None:
-    function = app.cached_batch(ttl=60)(lambda ids: {int(each): 0 for each in ids if each})
-    assert (function([0, 1]), caplog.text) == ({1: 0}, "")
-    assert (function(["2"]), "but not '2'; the types of the ids may differ" in caplog.text) == ({}, True)
+def test_ids_that_the_function_has_converted_are_not_cached_as_absent(client: redis.Redis, app: Application) -> None:
+    function = app.cached_batch(ttl=60)(lambda ids: {7: 0} | {int(each): 0 for each in ids if each})
+    assert function([0, 1]) == {1: 0}
+    with pytest.raises(TypeError, match="has returned the id 2 instead of '2'"):
+        function(["2"])
+    assert client.dbsize() == 2
 
 
 def test_overlapping_batches_share_their_computations_during_an_outage(app: Application) -> None:

@@ -8,6 +8,7 @@ import inspect
 import os
 import pickle
 import random
+import re
 import subprocess
 import sys
 import typing
@@ -26,6 +27,7 @@ import redis.asyncio
 from hypercache import cached, invalidate_tags
 from hypercache.caching import keys
 from hypercache.caching.fill import invalidation
+from hypercache.caching.statistics import describe
 
 
 @cached(ttl=1)
@@ -160,6 +162,9 @@ def test_invalid_arguments_are_refused_at_decoration(arguments: dict[str, Any], 
 def test_misuse_is_refused() -> None:
     with pytest.raises(TypeError, match="ttl must be a number of seconds or a timedelta, not '60'"):
         cached(ttl="60")  # type: ignore[arg-type]
+    for name, value in (("client", redis.ConnectionPool()), ("key", "user:{id}"), ("serializer", "json")):
+        with pytest.raises(TypeError, match=f"{name} must"):
+            cached(ttl=1, **{name: value})
     with pytest.raises(TypeError, match="is a generator"):
         cached(ttl=1, name="f")(lambda: (yield))
     with pytest.raises(ValueError, match="pass name="):
@@ -170,6 +175,11 @@ def test_misuse_is_refused() -> None:
         invalidate_tags()
     with pytest.raises(TypeError, match="a tag must be a str or bytes, not a list"):
         invalidate_tags(["a", "b"])  # type: ignore[call-overload]
+
+
+def test_a_long_error_is_logged_with_its_start_and_its_cause() -> None:
+    text = describe(redis.ConnectionError("No master found " + "<client> " * 500 + "invalid password"))
+    assert re.fullmatch(r"ConnectionError: No master found .{,300} invalid password", text)
 
 
 def test_tag_named_stale_is_not_sent_as_the_option() -> None:

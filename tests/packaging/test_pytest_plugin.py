@@ -24,6 +24,41 @@ def test_each_test_finds_an_empty_node(pytester):
     pytester.runpytest_subprocess("-p", "no:cacheprovider").assert_outcomes(passed=2)
 
 
+CACHED = """
+import os
+import pytest, redis
+from hypercache import cached
+
+clients, source = [], {}
+
+@cached(lambda: clients[0], ttl=60, local=10)
+def price():
+    return source["price"]
+
+@pytest.mark.parametrize("number", range(4))
+def test_price(hypercache_node, number):
+    clients[:] = clients or [redis.Redis.from_url(hypercache_node.url)]
+    source["price"], before = number, price.cache_stats()
+    assert (price(), price()) == (number, number)
+    assert price.cache_stats().computations == before.computations + 1
+    while price.cache_stats().local_hits == before.local_hits:
+        price()
+    if number == 1:
+        os.kill(hypercache_node.pid, 9)
+        while not price.cache_stats().errors:
+            price()
+    else:
+        # As if the server's message about the next flush were late.
+        from hypercache.caching.tracking import Tracker
+        Tracker._clear = lambda self: None
+"""
+
+
+def test_the_caching_library_starts_each_test_without_local_copies_and_outages(pytester):
+    pytester.makepyfile(CACHED)
+    pytester.runpytest_subprocess("-p", "no:cacheprovider", timeout=120).assert_outcomes(passed=4)
+
+
 CHANGES = """
 import contextlib
 import pytest
