@@ -2,8 +2,8 @@
 #
 # The core only makes the first query early, for many clients at once, and leaves the count in each client's session:
 #
-# - After local writes, the WAITs of a round stay in their clients' input until one `ReplicaCount` has ended. So do the
-#   replies to those writes.
+# - After local writes, the WAITs of a round stay in their clients' input until one `ReplicaCount` has ended. The replies
+#   to those writes wait with them.
 # - If WAIT follows forwarded writes in a client's input, the message with those writes ends with HYPERCACHE.COPIED. The primary
 #   answers that with a `ReplicaCount` too.
 #

@@ -1,6 +1,5 @@
 # Fast path for the writes of quorum stores: their records stay encoded between the primary's table (`quorum_sender.pxi`) and a
-# replica's.
-# `hypercache.replication.quorum.records` and `hypercache.net.peers.dispatcher` are the Python equivalent.
+# replica's. `hypercache.replication.quorum.records` and `hypercache.net.peers.dispatcher` are the Python equivalent.
 
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 
