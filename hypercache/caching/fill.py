@@ -36,7 +36,7 @@ _CACHE_FAILED: Final = "the cache has failed for %s, so values are computed with
 
 
 class State(Enum):
-    """What a call must do next for a key."""
+    """The next step of a call for one key."""
 
     FETCH = auto()
     WAIT = auto()  # another client holds the lease

@@ -1,4 +1,4 @@
-"""What a process knows about one cache. All functions and clients that use the cache share it."""
+"""A process's state for one cache. All functions and clients that use the cache share it."""
 
 from __future__ import annotations
 

@@ -42,10 +42,10 @@ class Leader:
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._reads = ReadQueue()
-        # The followers that have confirmed the last read since the last tick. They were the fastest, so the next read asks only
-        # them (`Options.spared_max_bytes`).
+        # The followers that have confirmed the last read since the last tick. They were the fastest, so only they get the next
+        # read's heartbeat (`Options.spared_max_bytes`).
         self._confirmers: list[Progress] = []
-        self._spares_reads = False  # whether a waiting read may not have asked all followers
+        self._spares_reads = False  # whether a waiting read may not have sent all followers a heartbeat
         self._ticks = 0
         self._transferee = 0
         self._transfer_ticks = 0
@@ -87,7 +87,7 @@ class Leader:
 
     @property
     def withholds(self) -> bool:
-        """Whether some followers were not sent entries, or not asked to confirm a waiting read."""
+        """Whether some followers were not sent entries, or a heartbeat for a waiting read."""
         return self._spares_reads or bool(self.replication.withheld)
 
     def send_withheld(self) -> None:

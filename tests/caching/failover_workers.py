@@ -26,7 +26,7 @@ OPTIONS: dict[str, Any] = {"ttl": 600, "lease": 5, "name": "row", "tags": "row:{
 
 @dataclass
 class History:
-    """What one process has done. Times are monotonic, which is one clock for all processes."""
+    """The operations of one process. Times are monotonic, which is one clock for all processes."""
 
     reads: dict[tuple[int, int], list[float]] = field(default_factory=dict)  # the starts of the calls, by key and version
     computations: list[tuple[int, int, float]] = field(default_factory=list)  # key, version and end

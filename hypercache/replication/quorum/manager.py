@@ -381,8 +381,7 @@ class QuorumStores(Sink):
 
     def store_for(self, name: str, view: int, size: int, now_ms: int) -> Store | None:
         """Return the store if ``size`` bytes of its records may be applied and acknowledged at once; None if they need `handle`."""
-        if self._keyspace.now_ms != now_ms:
-            self._keyspace.advance(now_ms)
+        self.advance(now_ms)
         part = self.stores.get(name)
         if part is None or view != self.version or not self.registered or self.persistence.waits:
             return None

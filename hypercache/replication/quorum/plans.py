@@ -23,13 +23,11 @@ def replica_sets(primary: QuorumPrimary, connection_to: Callable[[int], PeerConn
 
     Epochs with the same replicas share one set, and sets share the sender to a node.
     """
-    senders: dict[int, QuorumSender | None] = {}
 
+    @cache
     def sender_to(node_id: int) -> QuorumSender | None:
-        if node_id not in senders:
-            conn = connection_to(node_id)
-            senders[node_id] = None if conn is None else _compiled.QuorumSender(primary.feed_to(node_id), conn)
-        return senders[node_id]
+        conn = connection_to(node_id)
+        return None if conn is None else _compiled.QuorumSender(primary.feed_to(node_id), conn)
 
     @cache
     def set_of(nodes: frozenset[int]) -> ReplicaSet | None:
