@@ -338,6 +338,56 @@ class IConflictResolver(Interface):
         """
 
 
+class IStorePluginFactory(Interface):
+    """Plug-in that keeps state for each store, such as an index of its keys."""
+
+    name = Attribute("str: the plug-in's name.")
+
+    def attach(store):  # noqa: N805
+        """Return the plug-in's state for one store on one node. Commands get it from `hypercache.store_plugins.state_of`.
+
+        The state may be any object. It may provide `IMetadataObserver` and `IMemoryReporter`.
+
+        Args:
+            store: a `hypercache.store_plugins.StoreView`, through which the plug-in reads keys and subscribes to their changes.
+        """
+
+
+class IKeyObserver(Interface):
+    """Follows the keys of a store that have certain prefixes (`hypercache.store_plugins.StoreView.subscribe`).
+
+    Both methods run between commands, on the primary and on each replica. An exception causes a `reset`.
+    """
+
+    def keys_changed(keys):  # noqa: N805
+        """Process keys that may have been written, deleted or have expired. Read their current values from the store.
+
+        Args:
+            keys: a list of bytes. Several changes of one key are reported once.
+        """
+
+    def reset():
+        """Forget all keys. `keys_changed` then receives every existing key again, in steps."""
+
+
+class IMetadataObserver(Interface):
+    """The state of a store plug-in that follows its cluster metadata (`hypercache.store_plugins.StoreView.metadata`)."""
+
+    def metadata_changed(entries):  # noqa: N805
+        """Process the current entries. This is called after `IStorePluginFactory.attach` if there are any, and after each change.
+
+        Args:
+            entries: a mapping from each name (bytes) to its value (bytes).
+        """
+
+
+class IMemoryReporter(Interface):
+    """The state of a store plug-in whose memory counts towards ``maxmemory``."""
+
+    def used_bytes():
+        """Return the approximate size of the state. This is called after each batch of changes, so keep a running total."""
+
+
 class IReplicator(Interface):
     """Keeps the members of a cluster in sync."""
 

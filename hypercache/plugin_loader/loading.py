@@ -20,6 +20,7 @@ from hypercache.interfaces import (
     IMessageHandlerFactory,
     IRESPCommand,
     IStorageBackendFactory,
+    IStorePluginFactory,
 )
 from hypercache.plugin_loader.modules import BUNDLED, PluginModule, plugin_modules
 from hypercache.plugin_loader.validation import INTERFACES, REPLACEABLE_NAMES, Admission
@@ -68,6 +69,7 @@ class Plugins(msgspec.Struct, frozen=True):
     backends: dict[str, Any] = {}  # `IStorageBackendFactory` objects, by name
     loaders: dict[str, Any] = {}  # `ILoaderFactory` objects, by name
     resolvers: dict[str, Any] = {}  # `IConflictResolver` objects, by name
+    store_plugins: dict[str, Any] = {}  # `IStorePluginFactory` objects, by name
 
     @property
     def capabilities(self) -> int:
@@ -106,6 +108,7 @@ def load_plugins(settings: PluginSettings) -> Plugins:
         backends=taken[IStorageBackendFactory],
         loaders=taken[ILoaderFactory],
         resolvers=taken[IConflictResolver],
+        store_plugins=taken[IStorePluginFactory],
     )
 
 
@@ -144,7 +147,7 @@ class _Findings:
         elif module.namespace is None:
             self.disabled.append(_described(module))
         elif module.name in BUNDLED:
-            self._add_bundled(module, [command for _, command, _ in _candidates(module.namespace)])
+            self._add_bundled(module, list(_candidates(module.namespace)))
         else:
             candidates = list(_candidates(module.namespace))
             for name, candidate, interfaces in candidates:
@@ -153,18 +156,19 @@ class _Findings:
                 reason = "it has no object that provides twisted.plugin.IPlugin"
                 self.failed.append(_described(module, reason=reason))
 
-    def _add_bundled(self, module: PluginModule, commands: list[Command]) -> None:
-        """Add a bundled module's commands, or none if an installed plug-in has one of their names: the two would not share data."""
-        names = {each.name for each in commands}
-        other = next((each for each in self.found if each.name in names and each.interface == IRESPCommand.__name__), None)
+    def _add_bundled(self, module: PluginModule, candidates: list[tuple[str, Any, list[Any]]]) -> None:
+        """Add a bundled module's plug-ins, or none if an installed plug-in has one of their names: the two would not share data."""
+        parts = [(name, candidate, interface) for name, candidate, interfaces in candidates for interface in interfaces]
+        names = {(name, interface.__name__) for name, _, interface in parts}
+        other = next((each for each in self.found if (each.name, each.interface) in names), None)
         if other is not None:
             self.disabled.append(_described(module, reason=f"{other.module} has its own {other.name}"))
             return
-        for each in commands:
-            if each.name in self._disabled_names:
-                self.disabled.append(_described(module, each.name, IRESPCommand))
+        for name, candidate, interface in parts:
+            if name in self._disabled_names:
+                self.disabled.append(_described(module, name, interface))
             else:
-                self.admission.admit(IRESPCommand, each, module.name)
+                self.admission.admit(interface, candidate, module.name)
         self.bundled.append(_described(module, interface=IRESPCommand))
 
     def _add_object(self, module: PluginModule, name: str, candidate: Any, interfaces: list[Any]) -> None:

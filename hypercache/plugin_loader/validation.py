@@ -19,6 +19,7 @@ from hypercache.interfaces import (
     IMessageHandlerFactory,
     IRESPCommand,
     IStorageBackendFactory,
+    IStorePluginFactory,
 )
 from hypercache.net.auth.providers import built_in_factories
 from hypercache.net.layers.compression import CompressionFactory
@@ -43,6 +44,7 @@ INTERFACES: Final = (
     ILoaderFactory,
     IStorageBackendFactory,
     IConflictResolver,
+    IStorePluginFactory,
 )
 """The interfaces that a plug-in may provide."""
 
@@ -68,6 +70,7 @@ _BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
     IEvictionPolicy: frozenset((*built_in_policies(), *REDIS_NAMES)),
     IStorageBackendFactory: frozenset(factory.name for factory in built_in_backends()),
     ILoaderFactory: frozenset(),
+    IStorePluginFactory: frozenset(),
     IConflictResolver: frozenset((LaterStamp.name,)),
 }
 
@@ -190,6 +193,7 @@ _RULES: Final[Mapping[Any, Callable[[Admission, Any], Any]]] = {
     IEvictionPolicy: Admission._check_policy,
     IStorageBackendFactory: Admission._accept,
     ILoaderFactory: Admission._accept,
+    IStorePluginFactory: Admission._accept,
     IConflictResolver: Admission._check_resolver,
 }
 

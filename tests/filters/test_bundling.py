@@ -27,6 +27,10 @@ add = command("bf.add", 3, "write", keys=(1, 1, 1), group="own")(lambda session,
 """
 
 
+def filter_commands(settings: PluginSettings) -> set[str]:
+    return {each.name for each in load_plugins(settings).commands if each.group in ("bf", "cf")}
+
+
 def test_only_the_bundled_modules_import_the_filters() -> None:
     files = (ROOT / "hypercache").rglob("*.py")
     users = {file.name for file in files if file.parent.name != "filters" and "hypercache.filters" in file.read_text()}
@@ -34,14 +38,14 @@ def test_only_the_bundled_modules_import_the_filters() -> None:
 
 
 def test_all_commands_are_loaded_by_default_and_listed_as_bundled() -> None:
-    assert {each.name for each in load_plugins(PluginSettings()).commands} == {each.name for each in COMMANDS}
+    assert filter_commands(PluginSettings()) == {each.name for each in COMMANDS}
     assert len(COMMANDS) == 25
     listed = json.loads(CliRunner().invoke(main, ["plugins", "--json"]).output)
     assert (listed["found"], [each["name"] for each in listed["bundled"]]) == ([], ["bundled_bloom", "bundled_cuckoo"])
 
 
 def test_settings_disable_a_family_or_one_command() -> None:
-    names = {each.name for each in load_plugins(PluginSettings(disabled=("bundled_bloom", "cf.debug"))).commands}
+    names = filter_commands(PluginSettings(disabled=("bundled_bloom", "cf.debug")))
     assert names == {each.name for each in COMMANDS if each.group == "cf"} - {"cf.debug"}
 
 
