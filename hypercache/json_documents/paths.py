@@ -1,0 +1,93 @@
+"""Compiled JSONPath and legacy paths. The search plug-in uses this module too."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any, Final
+
+from hypercache.errors import CommandError
+from hypercache.json_documents.path_parser import PathParser
+from hypercache.json_documents.selectors import Children, Deadline, Evaluation, Match, Segment, select
+from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
+
+__all__ = ["TYPE_NAME", "Path", "compile_path", "decode_document", "encode_value"]
+
+PATH_BYTES_MAX: Final = 64 << 10
+
+_PATHS_CACHED: Final = 1024
+_CACHED_BYTES_MAX: Final = 256
+
+
+def _single_key(segment: Segment) -> str | int | None:
+    if isinstance(segment, Children) and len(segment.selectors) == 1 and not isinstance(key := segment.selectors[0], slice):
+        return key
+    return None
+
+
+class Path:
+    """A parsed path.
+
+    Attributes:
+        text: the path as the client wrote it.
+        is_legacy: it is not a JSONPath, so commands reply with one value instead of an array.
+        is_root: it selects the whole document.
+        is_static: it has only single names and indexes, and so at most one match.
+        last_name: the member that the last segment names, or None.
+    """
+
+    __slots__ = ("_filters_read_root", "_keys", "_segments", "is_legacy", "is_root", "is_static", "last_name", "text")
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.is_legacy = text[:2] not in ("$", "$.", "$[")
+        if self.is_legacy:
+            text = "$" if text in ("", ".") else "$" + text if text[0] == "." else "$." + text
+        parser = PathParser(text)
+        self._segments = parser.parse()
+        self._filters_read_root = parser.filters_read_root
+        self._keys: list[Any] = [_single_key(each) for each in self._segments]
+        self.is_root = not self._segments
+        self.is_static = None not in self._keys
+        self.last_name: str | None = self._keys[-1] if self._keys and isinstance(self._keys[-1], str) else None
+
+    def find(self, document: Any) -> list[Any]:
+        """Return the matching values of a decoded document. Raises CommandError at the limits for time and matches."""
+        if not self.is_static:
+            return [each.get() for each in self.matches(Match([document], 0), Deadline())]
+        for key in self._keys:
+            if type(document) is not (dict if type(key) is str else list):
+                return []
+            try:
+                document = document[key]
+            except LookupError:
+                return []
+        return [document]
+
+    def matches(self, root: Match, deadline: Deadline) -> list[Match]:
+        """Return the positions of the matching values. The root must be undecoded or fully decoded."""
+        if self._filters_read_root:
+            root.decoded()
+        return select(self._segments, root, Evaluation(root, deadline))
+
+    def parents(self, root: Match, deadline: Deadline) -> list[Match]:
+        """Like `matches`, without the last segment."""
+        if self._filters_read_root:
+            root.decoded()
+        return select(self._segments[:-1], root, Evaluation(root, deadline))
+
+
+def _compile(text: bytes) -> Path:
+    if len(text) > PATH_BYTES_MAX:
+        raise CommandError(f"ERR invalid JSONPath: it is longer than {PATH_BYTES_MAX} bytes")
+    try:
+        return Path(text.decode())
+    except UnicodeDecodeError:
+        raise CommandError("ERR invalid JSONPath: it is not UTF-8") from None
+
+
+_compile_cached: Final = lru_cache(_PATHS_CACHED)(_compile)
+
+
+def compile_path(text: bytes) -> Path:
+    """Parse a JSONPath or a legacy path. Raises CommandError if it is invalid."""
+    return _compile_cached(text) if len(text) <= _CACHED_BYTES_MAX else _compile(text)
