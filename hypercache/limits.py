@@ -550,6 +550,17 @@ PERSIST_CHECK_SECONDS: Final = 1.0
 
 # Plug-ins: a call that blocks the node for this long is logged.
 PLUGIN_SLOW_SECONDS: Final = 0.05
+# The changed keys that wait for a store plug-in, each counted with this overhead. Beyond the limit, the plug-in is reset.
+CHANGED_KEYS_MAX_BYTES: Final = 128 * MIB
+CHANGED_KEY_BYTES: Final = 100
+# One call of `IKeyObserver.keys_changed` gets this many keys, or fewer if their values have this size.
+CHANGED_KEYS_BATCH_COUNT: Final = 32
+CHANGED_KEYS_BATCH_BYTES: Final = 256 * KIB
+# A step of indexing grows to this while writes outpace it, which slows the writers down.
+CHANGED_KEYS_STEP_MAX_SECONDS: Final = 0.02
+# The delay before the rescan of a plug-in that has raised an exception. It doubles until a rescan succeeds.
+PLUGIN_RESCAN_FIRST_SECONDS: Final = 0.1
+PLUGIN_RESCAN_MAX_SECONDS: Final = 60.0
 
 # Tracing
 TRACED_KEYS_MAX_COUNT: Final = 1024

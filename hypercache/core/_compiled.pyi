@@ -47,7 +47,12 @@ class Memory:
     bound: int
     evicting: Table | None
 
+class ChangedKeys:
+    def __init__(self, prefixes: list[bytes], limit: int) -> None: ...
+    def take(self) -> dict[bytes, None] | None: ...
+
 class Table:
+    changed_keys: ChangedKeys | None
     dirty: dict[bytes, int] | None
     received: dict[bytes, int] | None
     invalidated: dict[bytes, int] | None

@@ -26,7 +26,8 @@ from random import Random
 from sys import intern
 
 from hypercache.core.handlers import CommandFastPath, ImmediateFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
-from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
+from hypercache.limits import CHANGED_KEY_BYTES, DELTA_VALUE_MIN_BYTES
+from hypercache.limits import KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
 from hypercache.values.rdb import VALKEY_VERSION as _DUMP_VALKEY_VERSION, VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
 from hypercache.values.hashes import Hash
@@ -47,6 +48,7 @@ include "table/record.pxi"
 include "table/index.pxi"
 include "table/index_walk.pxi"
 include "table/s3fifo.pxi"
+include "table/changed_keys.pxi"
 include "table/table.pxi"
 include "table/write.pxi"
 include "table/eviction.pxi"

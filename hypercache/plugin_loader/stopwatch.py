@@ -58,6 +58,10 @@ class Stopwatch:
         directlyProvides(found, interface)
         return found
 
+    def call(self, name: str, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a function of a plug-in, and time it."""
+        return self._timed(name, function)(*arguments)
+
     def stats(self) -> dict[str, dict[str, float]]:
         """Return the statistics by plug-in name."""
         return {name: {"slow_calls": slow.count, "slowest_seconds": slow.longest} for name, slow in self.slow.items()}

@@ -196,6 +196,13 @@ class Router(Protocol):
         """
 
 
+class StorePlugins(Protocol):
+    """The state that plug-ins keep for each store. Implemented by `hypercache.store_plugins.host.StorePlugins`."""
+
+    def state_of(self, store: str, plugin: str) -> Any:
+        """Return a plug-in's state for a store. Raises CommandError if it has none."""
+
+
 class Barrier(Protocol):
     """Waits for the other nodes and proxies. Implemented by `hypercache.cluster.clients.barrier.ClusterBarrier`."""
 
@@ -447,6 +454,7 @@ class StoreLike(Protocol):
         self, wanted: Sequence[bytes], cursor: TagCursor, count: int, owned: Sequence[int] | None
     ) -> tuple[TagCursor, list[bytes]]: ...
     def invalidate_unloaded(self, tags: Iterable[bytes]) -> None: ...
+    def plugin_bytes(self) -> int: ...
     def tag_stats(self) -> tuple[int, int, int]: ...
     def own(self, key: bytes) -> Any: ...
     def current(self, key: bytes, value: Any, *, modifies: bool = False) -> Any: ...

@@ -39,6 +39,7 @@ from hypercache.roles.wiring.storage_tier import StorageTier
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.store import Keyspace, Store
+from hypercache.store_plugins.host import StorePlugins
 from hypercache.wire import Capability
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ class ClusterParts:
 
 @dataclass
 class ServerParts:
-    """The client port, its statistics, and the sources of missing keys."""
+    """The client port, its statistics, the sources of missing keys, and the plug-ins that follow the stores."""
 
     clients: ClientFactory  # its `server` is the context that commands run in
     process: ProcessStats
@@ -76,6 +77,7 @@ class ServerParts:
     stats: NodeStats
     tier: StorageTier | None
     loading: OriginSource | None
+    store_plugins: StorePlugins
 
 
 @dataclass
@@ -105,7 +107,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     server = _build_server(env, data, cluster)
     control = cluster.consensus.control
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
-    maintenance.tick.subscribe(cluster.routing.maintain)
+    maintenance.tick.subscribe(cluster.routing.maintain, server.store_plugins.maintain)
     drain = Drain(env, data.sharding, control, server.clients, data.persistence)
     services = OrderedServices("node", *_services(env, data, cluster, server, maintenance), drain)
     return NodeParts(data, cluster, server, maintenance, drain, services)
@@ -139,6 +141,7 @@ def _services(
     yield Step("consensus", consensus.start, consensus.stop)
     yield Step("fences", stop=cluster.routing.stop)
     yield Step("quorum stores", stop=data.sharding.quorum.stop)
+    yield Step("store plug-ins", stop=server.store_plugins.stop)
     yield maintenance
     yield Step("memory baseline", server.process.begin)
     yield Step("founding", lambda: consensus.control.founding_decided)
@@ -250,7 +253,19 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
     tier, loading = _build_tier(env, data.sharding, server), _build_loading(env, data.sharding, server)
     paths.add_clients(server)
     paths.add_replication(keyspace, replication.replicator)
-    return ServerParts(clients, process, paths, stats, tier, loading)
+    return ServerParts(clients, process, paths, stats, tier, loading, _build_store_plugins(env, keyspace, server))
+
+
+def _build_store_plugins(env: NodeEnvironment, keyspace: Keyspace, server: ServerContext) -> StorePlugins:
+    server.local.store_plugins = plugins = StorePlugins(
+        env.plugins.store_plugins,
+        keyspace,
+        clock=env.reactor,
+        timer=env.timer,
+        timed=env.stopwatch.call,
+        is_suspended=lambda: server.scheduler.suspended,
+    )
+    return plugins
 
 
 def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerContext) -> StorageTier | None:

@@ -191,6 +191,7 @@ class Store:
         "_missing",
         "_own_count",
         "_pinned",
+        "_plugin_bytes",
         "_policy",
         "_pressure",
         "_rdb_snapshots",
@@ -271,6 +272,7 @@ class Store:
         self._joint_digests: dict[bytes, slot_ops.CachedDigest] = {}  # by slot set
         self._pinned: dict[bytes, int] = {}  # pin count per key
         self.table.pinned = self._pinned
+        self._plugin_bytes = 0, 0  # the memory that plug-ins have reported, and the number of records at that time
         self._own_count = self._checks_left = 0  # records in this node's primary slots, and checks until the next recount
         self.samples = samples
         self.policy = policy
@@ -412,7 +414,19 @@ class Store:
 
     def used_bytes(self) -> int:
         """Return the store's approximate memory use, in bytes."""
-        return self.table.used_bytes + self.overhead_bytes()
+        return self.table.used_bytes + self.overhead_bytes() + (self.plugin_bytes() if self._plugin_bytes[0] else 0)
+
+    def plugin_bytes(self) -> int:
+        """Return the approximate memory use of the store's plug-ins, in bytes.
+
+        An index shrinks only after its keys were evicted. Until then this assumes that it has, or eviction would not stop in time.
+        """
+        size, count = self._plugin_bytes
+        return size if self.table.count >= count else size * self.table.count // count
+
+    def report_plugin_bytes(self, size: int, *, is_current: bool) -> None:
+        """Set the memory use of the store's plug-ins. ``is_current`` means that they have processed all changes."""
+        self._plugin_bytes = size, max(self.table.count, 0 if is_current else self._plugin_bytes[1])
 
     def overhead_bytes(self) -> int:
         """Return the approximate memory used in addition to the records, in bytes."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterator, Sequence
 
+    from hypercache.store.changed_keys import ChangedKeys
     from hypercache.store.fill_leases import FillLeases
     from hypercache.store.missing_keys import MissingKeys
 
@@ -153,6 +154,7 @@ class Table:
         self.hits = self.misses = self.expired = self.evicted = 0
         self.evictions_left = 0  # until `Keyspace` compares the stores again; positive only for the store that it chose
         self.policy, self.samples, self.limit = 0, 5, 0
+        self.changed_keys: ChangedKeys | None = None  # None unless a plug-in has subscribed
         self._missing: MissingKeys | None = None
         self._leases: FillLeases | None = None
         self._origin = origin
@@ -301,6 +303,8 @@ class Table:
             self._leases.discard(key)
         before, deadline = self._slots[slot].get(key, (None, 0, 0))[1], record[1]
         self._slots[slot][key] = record
+        if self.changed_keys is not None:
+            self.changed_keys.add(key)
         self._versions[slot] += 1
         if deadline != before:
             if not before:
@@ -329,6 +333,8 @@ class Table:
             # An emptied dict keeps its memory.
             del self._slots[slot]
         self._all.remove(key)
+        if self.changed_keys is not None:
+            self.changed_keys.add(key)
         self._versions[slot] += 1
         return True
 
@@ -482,6 +488,10 @@ class Table:
     def _rows(self) -> Iterator[Row]:
         return ((key, *record) for _, records in sorted(self._slots.items()) for key, record in records.items())
 
+    def _note_all_changed(self) -> None:
+        if self.changed_keys is not None:
+            self.changed_keys.lose()
+
     def freeze(self) -> Frozen:
         """Return a snapshot of the records."""
         return Frozen([(key, with_tags(type_of(value).copy(value), self.tags(key)), *rest) for key, value, *rest in self._rows()])
@@ -492,11 +502,13 @@ class Table:
 
     def sift(self, floor: int) -> None:
         """Remove all records whose stamp is not above ``floor``."""
+        self._note_all_changed()
         for key in [row[0] for row in self._rows() if row[3] <= floor]:
             self.delete(key)
 
     def adopt(self, other: Table) -> None:
         """Replace the records with those of another table."""
+        self._note_all_changed()
         for name in _RECORDS:
             setattr(self, name, getattr(other, name))
         for slot in range(SLOTS):
@@ -504,6 +516,8 @@ class Table:
 
     def exchange(self, other: Table) -> None:
         """Swap the records of two tables, including their metadata."""
+        self._note_all_changed()
+        other._note_all_changed()
         for name in (*_RECORDS, "_versions"):
             mine = getattr(self, name)
             setattr(self, name, getattr(other, name))

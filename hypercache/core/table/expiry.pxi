@@ -74,6 +74,7 @@ cdef class Expiry:
             self.removed += 1
             self.left -= 1
             used[0] -= record_memory(record)
+            note_change(table, record)
             table.retire_record(record, needed)
         leaf.due = due
         if not leaf.count:

@@ -79,6 +79,8 @@ cdef class Table:
     cdef list lazy_free
     # None until it is needed.
     cdef TagIndex tagged
+    # None unless a plug-in has subscribed.
+    cdef public ChangedKeys changed_keys
     # Whether `release` has freed records and is still returning their memory to the system.
     cdef bint is_shrinking
     # Clock hand of eviction: the leaf and bucket after the last sample.
@@ -628,6 +630,7 @@ cdef class Table:
 
     def empty(self):
         """Remove all records; `release` frees them."""
+        note_all_changed(self)
         if self.root.count or self.reader != NULL:
             self.flushed.append(self.detach())
         s3fifo_clear(self)
@@ -642,6 +645,7 @@ cdef class Table:
         cdef DetachedTree tree
         cdef uint64_t clock = floor >> 64
         cdef uint64_t origin = floor & 0xFFFFFFFFFFFFFFFF
+        note_all_changed(self)
         for tree in self.flushed:
             if clock > tree.floor_clock or (clock == tree.floor_clock and origin > tree.floor_origin):
                 tree.floor_clock, tree.floor_origin = clock, origin
@@ -689,6 +693,8 @@ cdef class Table:
     def exchange(self, Table other not None):
         """Swap the records of two tables, with their metadata. Open snapshots of both stay valid."""
         cdef int moved = (other.reader != NULL) - (self.reader != NULL)
+        note_all_changed(self)
+        note_all_changed(other)
         self.root, other.root = other.root, self.root
         self.tagged, other.tagged = other.tagged, self.tagged
         self.bytes_used, other.bytes_used = other.bytes_used, self.bytes_used
@@ -726,6 +732,7 @@ cdef class Table:
         if not fork(&tree.root, 0, &used) or not fork(child_at(&tree.root, slot >> 7), 1, &used):
             free_subtree(&tree.root, 0, -1, &used, NO_MINIMUM, None)
             raise MemoryError
+        note_slot_changed(self, node)
         unindex_below(self, node)
         group = child_at(&self.root, slot >> 7)
         path.nodes[0] = &self.root
@@ -888,6 +895,7 @@ cdef class Table:
             used += record_memory(record)
         index_record(self, node, entry, record, old, hashed)
         count_write(self, &path, entry == NULL, had, deadline)
+        note_change(self, record)
         if used:
             self.account(used)
         if old != NULL and record != old:
@@ -947,6 +955,7 @@ cdef class Table:
         self.count_use(record)
         self.changes += 1
         node.version = self.changes
+        note_change(self, record)
         return True
 
     cdef bint remove(self, const char* key, size_t size, uint32_t slot, uint64_t hashed) except -1:
@@ -977,6 +986,7 @@ cdef class Table:
         cdef Record* record = record_in((<uint64_t*>leaf.ptr)[pos])
         cdef Py_ssize_t used = 0
         cdef int depth, had = 1 if record.key_size & EXPIRES else 0
+        note_change(self, record)
         remove_entry(<uint64_t*>leaf.ptr, leaf.size, pos)
         self.changes += 1
         path.nodes[SLOT_DEPTH].version = self.changes
@@ -1037,6 +1047,7 @@ cdef class Table:
         record.key_size = flags
         record.clock = clock
         set_tail(record, deadline, origin)
+        note_change(self, record)
         self.changes += 1
         path.nodes[SLOT_DEPTH].version = self.changes
         for depth in range(path.last + 1):

@@ -6,6 +6,7 @@ import msgspec
 
 from hypercache.resp.commands.keys.migrate import MigrationPool
 from hypercache.resp.commands.server.save import Persistence
+from hypercache.resp.contracts import StorePlugins
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.execution.plugin_writes import PluginWrites
@@ -20,4 +21,5 @@ class LocalServices(msgspec.Struct, kw_only=True):
     snapshots: Snapshots | None = None  # serves backups
     steps: StepScheduler | None = None  # runs long commands incrementally; if None, they run in one step
     fill_leases: FillLeaseIssuer | None = None
+    store_plugins: StorePlugins | None = None  # None in a proxy
     plugin_writes: PluginWrites = msgspec.field(default_factory=PluginWrites)

@@ -179,6 +179,7 @@ cdef bint restamp(Table table, uint32_t slot, Record* record, object value, int6
     memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
     record.clock = clock
     table.count_use(record)
+    note_change(table, record)
     table.changes += 1
     child_at(child_at(&table.root, slot >> 7), slot & 127).version = table.changes
     return True

@@ -98,6 +98,7 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "number_of_tags": sum(count for count, _, _ in tags),
         "number_of_tag_entries": sum(entries for _, entries, _ in tags),
         "used_memory_tags": sum(size for _, _, size in tags),
+        "used_memory_plugins": sum(store.plugin_bytes() for store in server.keyspace.all_stores()),
         "maxmemory": limit,
         "maxmemory_human": human(limit),
         "maxmemory_policy": _setting(server, "maxmemory-policy"),

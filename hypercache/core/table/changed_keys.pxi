@@ -1,0 +1,87 @@
+# The keys of a table that have changed, for plug-ins. `hypercache.store.changed_keys` is the reference implementation.
+
+cdef Py_ssize_t _CHANGED_KEY_BYTES = CHANGED_KEY_BYTES
+
+
+@cython.final
+cdef class ChangedKeys:
+    """Records the changed keys that have one of ``prefixes``, which are sorted and do not start with one another."""
+
+    cdef list prefixes
+    # 1 for each byte with which a recorded key can start. Most other keys need no further comparison.
+    cdef uint8_t[256] first_bytes
+    cdef dict keys
+    cdef Py_ssize_t size, limit
+
+    def __cinit__(self, list prefixes not None, Py_ssize_t limit):
+        cdef bytes prefix
+        self.prefixes, self.limit, self.keys = prefixes, limit, {}
+        for prefix in prefixes:
+            if prefix:
+                self.first_bytes[<uint8_t>PyBytes_AS_STRING(prefix)[0]] = 1
+            else:
+                memset(self.first_bytes, 1, 256)
+
+    def take(self):
+        """Return and forget the keys; None if any key may have changed."""
+        keys, self.keys, self.size = self.keys, {}, 0
+        return keys
+
+    cdef inline void lose(self) noexcept:
+        self.keys = None
+
+    cdef inline void add(self, const char* key, size_t size) noexcept:
+        if not size or self.first_bytes[<uint8_t>key[0]]:
+            self.add_if_matching(key, size)
+
+    cdef void add_if_matching(self, const char* key, size_t size) noexcept:
+        cdef Py_ssize_t low = 0, high = len(self.prefixes), middle
+        cdef bytes prefix
+        cdef size_t length
+        cdef int order
+        while low < high and self.keys is not None:
+            middle = (low + high) >> 1
+            prefix = <bytes>self.prefixes[middle]
+            length = PyBytes_GET_SIZE(prefix)
+            order = memcmp(key, PyBytes_AS_STRING(prefix), min(size, length))
+            if order > 0:
+                low = middle + 1
+            elif order < 0 or size < length:
+                high = middle
+            else:
+                self.insert(key, size)
+                return
+
+    cdef void insert(self, const char* key, size_t size) noexcept:
+        cdef Py_ssize_t before = len(self.keys)
+        try:
+            self.keys[PyBytes_FromStringAndSize(key, size)] = None
+        except MemoryError:
+            self.lose()
+            return
+        if len(self.keys) > before:
+            self.size += size + _CHANGED_KEY_BYTES
+            if self.size > self.limit:
+                self.lose()
+
+
+cdef inline void note_change(Table table, Record* record) noexcept:
+    """Record that a key was written, got a new deadline or is being removed."""
+    if table.changed_keys is not None:
+        table.changed_keys.add(key_ptr(record), key_size(record))
+
+
+cdef inline void note_all_changed(Table table) noexcept:
+    if table.changed_keys is not None:
+        table.changed_keys.lose()
+
+
+cdef int note_slot_changed(Table table, Node* node) except -1:
+    cdef RecordArray found
+    cdef uint32_t i
+    if table.changed_keys is not None:
+        found = RecordArray()
+        found.gather(node)
+        for i in range(found.count):
+            note_change(table, found.ptr[i])
+    return 0

@@ -1,0 +1,54 @@
+"""The keys of a table that have changed, for plug-ins: the reference implementation of the class in `hypercache.core`.
+
+The table records them where it stores and removes records, so it makes no difference what caused a change.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.core import COMPILED
+from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_MAX_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+class ChangedKeys:
+    """Records the changed keys that have one of ``prefixes``. Beyond ``limit`` bytes, it records only that any key may have."""
+
+    def __init__(self, prefixes: list[bytes], limit: int) -> None:
+        self._prefixes = tuple(prefixes)
+        self._limit = limit
+        self._keys: dict[bytes, None] | None = {}
+        self._size = 0
+
+    def take(self) -> dict[bytes, None] | None:
+        """Return and forget the keys; None if any key may have changed."""
+        keys, self._keys, self._size = self._keys, {}, 0
+        return keys
+
+    def lose(self) -> None:
+        """Record that any key may have changed."""
+        self._keys = None
+
+    def add(self, key: bytes) -> None:
+        """Record that a key was written, got a new deadline or was removed."""
+        if self._keys is not None and key not in self._keys and key.startswith(self._prefixes):
+            self._keys[key] = None
+            self._size += len(key) + CHANGED_KEY_BYTES
+            if self._size > self._limit:
+                self.lose()
+
+
+def new_changed_keys(prefixes: Iterable[bytes], limit: int = CHANGED_KEYS_MAX_BYTES) -> Any:
+    """Return a recorder for `Table.changed_keys`, compiled if the core is available."""
+    shortest: list[bytes] = []
+    for prefix in sorted(prefixes):
+        if not (shortest and prefix.startswith(shortest[-1])):
+            shortest.append(prefix)
+    if COMPILED:
+        from hypercache.core._compiled import ChangedKeys as CompiledChangedKeys
+
+        return CompiledChangedKeys(shortest, limit)
+    return ChangedKeys(shortest, limit)

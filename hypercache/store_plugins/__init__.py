@@ -1,0 +1,11 @@
+"""Store plug-ins: state that a plug-in keeps for each store, such as an index (`hypercache.interfaces.IStorePluginFactory`).
+
+The table records changed keys (`hypercache.store.changed_keys`). `feed` hands them to each `subscription`, which calls its
+observer. `host` attaches the plug-ins to the stores and runs the deliveries between commands.
+"""
+
+from hypercache.store_plugins.host import state_of
+from hypercache.store_plugins.subscription import Subscription
+from hypercache.store_plugins.view import StoreView
+
+__all__ = ["StoreView", "Subscription", "state_of"]

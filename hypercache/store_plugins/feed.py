@@ -1,0 +1,55 @@
+"""Distributes the changed keys of one store to its subscriptions."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.store.changed_keys import new_changed_keys
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.store import Keyspace, Store
+    from hypercache.store_plugins.subscription import Subscription
+
+
+class ChangeFeed:
+    """The subscriptions of all plug-ins to one store. ``timer`` returns monotonic seconds."""
+
+    def __init__(self, store: Store, keyspace: Keyspace, timer: Callable[[], float], on_work: Callable[[], None]) -> None:
+        self.store = store
+        self.timer = timer
+        self.subscriptions: tuple[Subscription, ...] = ()
+        self._keyspace = keyspace
+        self._on_work = on_work  # called when a new subscription needs its first scan
+        self._recorder: Any = None
+
+    @property
+    def now_ms(self) -> int:
+        """The time at which keys count as expired. The time of a raft store advances only with its log."""
+        return max(self.store.now_ms, self._keyspace.now_ms)
+
+    def add(self, subscription: Subscription) -> None:
+        """Start recording the keys of a subscription."""
+        self._replace((*self.subscriptions, subscription))
+        self._on_work()
+
+    def remove(self, subscription: Subscription) -> None:
+        """Stop recording the keys of a subscription."""
+        self._replace(tuple(each for each in self.subscriptions if each is not subscription))
+
+    def distribute(self) -> None:
+        """Pass the keys that the table has recorded to the subscriptions."""
+        keys = {} if self._recorder is None else self._recorder.take()
+        if keys is None:
+            for each in self.subscriptions:
+                each.restart()
+        elif keys:
+            for each in self.subscriptions:
+                each.enqueue(keys)
+
+    def _replace(self, subscriptions: tuple[Subscription, ...]) -> None:
+        self.distribute()
+        self.subscriptions = subscriptions
+        prefixes = [prefix for each in subscriptions for prefix in each.prefixes]
+        self.store.table.changed_keys = self._recorder = new_changed_keys(prefixes) if prefixes else None

@@ -1,0 +1,188 @@
+"""Attaches the store plug-ins of a node to its stores, delivers key changes between commands, and accounts for their memory."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.interfaces import IMemoryReporter
+from hypercache.limits import CHANGED_KEYS_STEP_MAX_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS
+from hypercache.store_plugins.calls import PluginCalls
+from hypercache.store_plugins.feed import ChangeFeed
+from hypercache.store_plugins.view import StoreView
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+    from hypercache.resp.session import Session
+    from hypercache.store import Keyspace, Store
+
+_KEYS_PER_STEP_COUNT: Final = 2000
+"""A step takes `STEP_SECONDS` longer for each this many keys that wait."""
+
+
+def state_of(session: Session, name: str) -> Any:
+    """Return what the store plug-in ``name`` returned when it was attached to the selected store on this node.
+
+    Raises:
+        CommandError: this is a proxy, the plug-in is not loaded or has failed, or the store is loading or was dropped.
+    """
+    host = session.server.local.store_plugins
+    if host is None:
+        raise CommandError(f"ERR the plug-in '{name}' has no state here, because only cache nodes have stores")
+    return host.state_of(session.store.name, name)
+
+
+class _Attachment(msgspec.Struct):
+    """One plug-in on one store."""
+
+    calls: PluginCalls
+    view: StoreView
+    state: Any = None
+    has_failed: bool = False  # whether `attach` has raised an exception
+    used_bytes: int = 0  # its last valid report
+
+
+class _AttachedStore(msgspec.Struct):
+    """A store that clients can use, and its plug-ins by name."""
+
+    feed: ChangeFeed
+    created: int  # a store object is reused after its store was dropped
+    plugins: dict[str, _Attachment]
+
+
+class StorePlugins:
+    """The store plug-ins of one node.
+
+    Args:
+        factories: the `IStorePluginFactory` objects by name.
+        timer: returns monotonic seconds.
+        timed: calls a function of a plug-in and records if it is slow. It takes the plug-in's name, the function and its arguments.
+        is_suspended: returns whether a script has been interrupted, whose partial writes must not be seen.
+    """
+
+    def __init__(
+        self,
+        factories: Mapping[str, Any],
+        keyspace: Keyspace,
+        *,
+        clock: IReactorTime,
+        timer: Callable[[], float],
+        timed: Callable[..., Any],
+        is_suspended: Callable[[], bool],
+    ) -> None:
+        self._factories = factories
+        self._keyspace = keyspace
+        self._clock = clock
+        self._timer = timer
+        self._is_suspended = is_suspended
+        self._calls = {name: PluginCalls(name, clock, partial(timed, name)) for name in factories}
+        self._stores: dict[str, _AttachedStore] = {}
+        self._next_step: IDelayedCall | None = None
+        self._is_stopped = False
+        self._turn = 0  # rotates the subscription that goes first
+
+    def state_of(self, store: str, plugin: str) -> Any:
+        """Implement the function `state_of`."""
+        if plugin not in self._factories:
+            raise CommandError(f"ERR the store plug-in '{plugin}' is not loaded on this node")
+        attached = self._attached(store)
+        if attached is None:
+            raise CommandError(f"TRYAGAIN the store '{store}' is not available on this node")
+        if attached.plugins[plugin].has_failed:
+            raise CommandError(f"ERR the plug-in '{plugin}' failed to start for this store, see the node's log")
+        return attached.plugins[plugin].state
+
+    def maintain(self) -> None:
+        """Follow created and dropped stores, and start delivering changes. The node calls this periodically."""
+        if not self._factories or self._is_suspended():
+            return
+        for name in dict.fromkeys((*self._stores, *self._keyspace.stores, *self._keyspace.logged)):
+            self._attached(name)
+        self._cancel_step()
+        self._deliver()
+
+    def stop(self) -> None:
+        """Stop delivering changes."""
+        self._is_stopped = True
+        self._cancel_step()
+
+    def _cancel_step(self) -> None:
+        if self._next_step is not None:
+            self._next_step.cancel()
+            self._next_step = None
+
+    def _attached(self, name: str) -> _AttachedStore | None:
+        """Return a store with its plug-ins, which are attached if necessary; None while it is loading, and after it was dropped."""
+        store, attached = self._keyspace.named(name), self._stores.get(name)
+        if attached is not None:
+            if attached.feed.store is store and attached.created == store.created:
+                return attached
+            self._detach(name)
+        return None if store is None else self._attach(store)
+
+    def _attach(self, store: Store) -> _AttachedStore:
+        feed = ChangeFeed(store, self._keyspace, self._timer, self._schedule)
+        attached = self._stores[store.name] = _AttachedStore(feed, store.created, {})
+        for name, factory in self._factories.items():
+            calls, before = self._calls[name], feed.subscriptions
+            attachment = attached.plugins[name] = _Attachment(calls, StoreView(feed, calls))
+            succeeded, attachment.state = calls.attempt(factory, "attach", attachment.view)
+            if not succeeded:
+                attachment.has_failed = True
+                for subscription in set(feed.subscriptions) - set(before):
+                    subscription.cancel()
+        return attached
+
+    def _detach(self, name: str) -> None:
+        feed = self._stores.pop(name).feed
+        for subscription in feed.subscriptions:
+            subscription.cancel()
+        feed.store.report_plugin_bytes(0, is_current=True)
+
+    def _schedule(self) -> None:
+        if self._next_step is None and not self._is_stopped:
+            self._next_step = self._clock.callLater(STEP_PAUSE_SECONDS, self._deliver)
+
+    def _deliver(self) -> None:
+        """Deliver changes for one time slice, and schedule the next one if work remains."""
+        self._next_step = None
+        if self._is_suspended():
+            return
+        subscriptions = [each for attached in self._stores.values() for each in attached.feed.subscriptions]
+        for each in subscriptions:
+            each.collect()
+        busy = [each for each in subscriptions if each.has_work]
+        backlog = sum(each.backlog_count for each in busy)
+        end = self._timer() + min(STEP_SECONDS * (1 + backlog / _KEYS_PER_STEP_COUNT), CHANGED_KEYS_STEP_MAX_SECONDS)
+        while busy:
+            self._turn += 1
+            subscription = busy[self._turn % len(busy)]
+            subscription.step()
+            if not subscription.has_work:
+                busy.remove(subscription)
+            if self._timer() > end:
+                break
+        for attached in list(self._stores.values()):
+            _account(attached)
+        if busy:
+            self._schedule()
+
+
+def _account(attached: _AttachedStore) -> None:
+    """Add the memory of a store's plug-ins to that of the store."""
+    feed = attached.feed
+    for each in attached.plugins.values():
+        if IMemoryReporter.providedBy(each.state):
+            succeeded, size = each.calls.attempt(each.state, "used_bytes")
+            if type(size) is int and size >= 0:
+                each.used_bytes = size
+            elif succeeded:
+                each.calls.complain(f"returned {size!r:.80} from used_bytes instead of a number of bytes")
+    size = sum(each.used_bytes for each in (*attached.plugins.values(), *feed.subscriptions))
+    feed.store.report_plugin_bytes(size, is_current=all(each.is_current for each in feed.subscriptions))

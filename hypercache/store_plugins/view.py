@@ -1,0 +1,96 @@
+"""The read-only view of a store that a store plug-in gets."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from zope.interface.verify import verifyObject
+
+from hypercache.interfaces import IKeyObserver
+from hypercache.levels import RAFT
+from hypercache.store_plugins.subscription import Subscription
+from hypercache.values import type_name_of, type_of
+from hypercache.values.blobs import Blob
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.store_plugins.calls import PluginCalls
+    from hypercache.store_plugins.feed import ChangeFeed
+
+
+class StoreView:
+    """This node's copy of one store, with the keys of its primary and its replica slots.
+
+    The methods that read return None if the key is missing, has expired or has another type. They count no access, and remove no
+    expired key.
+    """
+
+    def __init__(self, feed: ChangeFeed, calls: PluginCalls) -> None:
+        self._feed = feed
+        self._calls = calls
+        self._table = feed.store.table
+
+    @property
+    def name(self) -> str:
+        """The store's name."""
+        return self._feed.store.name
+
+    @property
+    def level(self) -> str:
+        """The store's consistency level: ``async``, ``quorum`` or ``raft``."""
+        return self._feed.store.level if self._feed.store.log is None else RAFT
+
+    @property
+    def has_storage_tier(self) -> bool:
+        """Whether keys may exist that are not in memory. Observers see those as deleted."""
+        return self._feed.store.backing is not None
+
+    def subscribe(self, prefixes: Iterable[bytes], observer: Any) -> Subscription:
+        """Report the keys with one of the prefixes to an `IKeyObserver`: first those that exist, then each change.
+
+        The prefix ``b""`` selects all keys.
+        """
+        given = tuple(prefixes)
+        if isinstance(prefixes, bytes | str) or not all(type(each) is bytes for each in given):
+            raise TypeError(f"prefixes must be a list of bytes, not {prefixes!r}")
+        verifyObject(IKeyObserver, observer, tentative=True)
+        subscription = Subscription(self._feed, given, observer, self._calls)
+        self._feed.add(subscription)
+        return subscription
+
+    def type_of(self, key: bytes) -> str | None:
+        """Return the key's type, as TYPE does."""
+        value = self._live(key)
+        return None if value is None else type_name_of(self._table.get(key))
+
+    def read_string(self, key: bytes) -> bytes | None:
+        """Return a string."""
+        value = self._live(key)
+        return value if type(value) is bytes else None
+
+    def read_hash(self, key: bytes, fields: Iterable[bytes] | None = None) -> dict[bytes, bytes] | None:
+        """Return the fields of a hash that have not expired. Naming ``fields`` avoids copying all of a large hash."""
+        value = self._table.get(key)
+        if value is None or type_of(value).name != "hash" or (value := self._unexpired(key, value)) is None:
+            return None
+        if fields is None:
+            return dict(value.items())
+        return {field: found for field in fields if (found := value.get(field)) is not None}
+
+    def read_blob(self, key: bytes, type_name: str) -> bytes | None:
+        """Return the bytes of a blob."""
+        value = self._live(key)
+        return value.read(0, len(value)) if type(value) is Blob and value.type_name == type_name else None
+
+    def _live(self, key: bytes) -> Any:
+        value = self._table.get(key)
+        return None if value is None else self._unexpired(key, value)
+
+    def _unexpired(self, key: bytes, value: Any) -> Any:
+        """Return a stored value without its expired parts, or None if nothing is left."""
+        now_ms = self._feed.now_ms
+        if 0 < (self._table.deadline(key) or 0) <= now_ms:
+            return None
+        parts = type_of(value).parts
+        return value if parts is None or parts.soonest(value) > now_ms else parts.left(value, now_ms) or None

@@ -1,0 +1,66 @@
+"""A store plug-in that raises harms only itself."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from hypercache.errors import CommandError
+from hypercache.store_plugins import state_of
+from tests.resp.exchange import EngineClient
+from tests.store_plugins.mirror import MirrorFactory, PluginNode
+
+
+def test_failing_observer_is_reset_with_backoff_and_the_other_plugin_continues():
+    node = PluginNode(faulty=MirrorFactory(b"a:"), mirror=MirrorFactory(b"a:"))
+    faulty = node.state("faulty")
+    faulty.poison = b"a:2"
+    assert node.run("MSET", "a:1", 1, "a:2", 2) == b"+OK\r\n"
+    with capturedLogs() as logs:
+        for _ in range(100):
+            node.host.maintain()
+            node.wait(100)
+    assert formatEvent(logs[0]) == "keys_changed of the plug-in faulty failed"
+    assert 4 <= faulty.calls.count("reset") <= 7
+    assert len(node.state().current()) == 2
+    with pytest.raises(CommandError, match="TRYAGAIN the plug-in 'faulty' failed to process a key"):
+        faulty.current()
+    node.run("DEL", "a:2")
+    node.wait(60_000)
+    assert faulty.current() == {b"a:1": b"1"}
+
+
+def test_failing_attach_ends_its_subscriptions():
+    class Failing(MirrorFactory):
+        def attach(self, store: Any) -> None:
+            self.mirror = super().attach(store)
+            raise KeyError("bug")
+
+    failing = Failing(b"a:")
+    node = PluginNode(mirror=MirrorFactory(b"a:"), faulty=failing)
+    with capturedLogs() as logs, pytest.raises(CommandError, match="'faulty' failed to start"):
+        node.state("faulty")
+    node.run("SET", "a:1", 1)
+    node.host.maintain()
+    assert (node.state().values, failing.mirror.calls, len(logs)) == ({b"a:1": b"1"}, [], 1)
+
+
+@pytest.mark.parametrize("factor", [None, -1, 0.5, "x"])
+def test_invalid_memory_report_is_logged_and_ignored(factor):
+    node = PluginNode(mirror=MirrorFactory(b""))
+    node.run("SET", "k", 1)
+    node.state().bytes_per_key = 1000
+    node.host.maintain()
+    node.state().bytes_per_key = factor
+    with capturedLogs() as logs:
+        node.host.maintain()
+    assert (node.session.store.plugin_bytes(), len(logs)) == (1000, 1)
+
+
+def test_missing_state_is_an_error_reply():
+    with pytest.raises(CommandError, match="only cache nodes"):
+        state_of(EngineClient().session, "mirror")
+    with pytest.raises(CommandError, match="'other' is not loaded"):
+        PluginNode().state("other")
