@@ -27,7 +27,7 @@ class ChangeFeed:
     @property
     def now_ms(self) -> int:
         """The time at which keys count as expired. The time of a raft store advances only with its log."""
-        return max(self.store.now_ms, self._keyspace.now_ms)
+        return max(self.store.table.now_ms, self._keyspace.now_ms)
 
     def add(self, subscription: Subscription) -> None:
         """Start recording the keys of a subscription."""

@@ -184,5 +184,5 @@ def _account(attached: _AttachedStore) -> None:
                 each.used_bytes = size
             elif succeeded:
                 each.calls.complain(f"returned {size!r:.80} from used_bytes instead of a number of bytes")
-    size = sum(each.used_bytes for each in (*attached.plugins.values(), *feed.subscriptions))
+    size = sum(each.used_bytes for each in attached.plugins.values()) + sum(each.used_bytes for each in feed.subscriptions)
     feed.store.report_plugin_bytes(size, is_current=all(each.is_current for each in feed.subscriptions))
