@@ -653,6 +653,15 @@ USER_NAME_MAX_BYTES: Final = 256
 USER_RULES_MAX_BYTES: Final = 64 * KIB
 PLAN_MAX_BYTES: Final = 1 * MIB
 LIBRARIES_MAX_BYTES: Final = 4 * MIB
+# The metadata of store plug-ins. The count is per store and plug-in. The total is in every Raft snapshot, and each entry adds its
+# name, its value and the overhead to it.
+METADATA_NAME_MAX_BYTES: Final = 1 * KIB
+METADATA_VALUE_MAX_BYTES: Final = 256 * KIB
+METADATA_ENTRIES_MAX_COUNT: Final = 1024
+METADATA_MAX_BYTES: Final = 32 * MIB
+METADATA_ENTRY_OVERHEAD_BYTES: Final = 1 * KIB
+# How long a change of metadata waits for members to report the plug-in, before it is refused.
+METADATA_REPORT_SECONDS: Final = 2.0
 MEMBER_TEXT_MAX_BYTES: Final = 255
 SUSPICION_PHI: Final = 8.0
 SUSPICION_WINDOW_COUNT: Final = 100

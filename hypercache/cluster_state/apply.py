@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state import definitions, failovers, feature_level, libraries, members, rings, sharding, users
+from hypercache.cluster_state import definitions, failovers, feature_level, libraries, members, metadata, rings, sharding, users
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     AddMember,
     BeginPlan,
     ChangeLibraries,
+    ChangeMetadata,
     ChangeUsers,
     Code,
     ConfirmFailover,
@@ -23,6 +24,7 @@ from hypercache.cluster_state.commands import (
     DropUser,
     EmptyStore,
     EndPlan,
+    FlushMetadata,
     FoundCluster,
     MapDatabase,
     MemberLevel,
@@ -30,6 +32,7 @@ from hypercache.cluster_state.commands import (
     RaiseFeatureLevel,
     RecordUse,
     RemoveMember,
+    ReportPlugins,
     ReportUnsaved,
     SetAnchor,
     SetDefaultSharding,
@@ -123,6 +126,9 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     DropUser: lambda state, command, index, when_ms: users.drop_user(state, command),
     ChangeUsers: lambda state, command, index, when_ms: users.change_users(state, command),
     ChangeLibraries: lambda state, command, index, when_ms: libraries.change_libraries(state, command),
+    ChangeMetadata: lambda state, command, index, when_ms: metadata.change(state, command),
+    FlushMetadata: lambda state, command, index, when_ms: metadata.flush(state, command),
+    ReportPlugins: lambda state, command, index, when_ms: metadata.report_plugins(state, command),
     BeginPlan: lambda state, command, index, when_ms: rings.begin_plan(state, command, index),
     EndPlan: lambda state, command, index, when_ms: rings.end_plan(state, command),
 }

@@ -224,6 +224,30 @@ class ChangeLibraries(_Command, frozen=True):
     replace: bool = False  # whether an added library may replace one with the same name
 
 
+class ChangeMetadata(_Command, frozen=True):
+    """Set or delete a metadata entry of a store plug-in."""
+
+    store: str
+    plugin: str
+    name: bytes
+    expected: bytes | None  # the current value; the command is refused on a mismatch. None if the entry must not exist.
+    value: bytes | None  # None deletes the entry
+    survives_flush: bool = False  # applies to all entries of this plug-in and store; ignored in a deletion
+
+
+class FlushMetadata(_Command, frozen=True):
+    """Delete the metadata entries of flushed stores."""
+
+    stores: tuple[str, ...]
+
+
+class ReportPlugins(_Command, frozen=True):
+    """Report a member's store plug-ins."""
+
+    node_id: int
+    plugins: tuple[str, ...]  # their names, sorted
+
+
 class BeginPlan(_Command, frozen=True):
     """Start a rebalancing plan (`hypercache.cluster_state.plans.PlanData`). The entry's index identifies the plan."""
 
@@ -266,6 +290,9 @@ Command = (
     | DropUser
     | ChangeUsers
     | ChangeLibraries
+    | ChangeMetadata
+    | FlushMetadata
+    | ReportPlugins
     | BeginPlan
     | EndPlan
 )

@@ -9,6 +9,7 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.metadata import without_entries
 from hypercache.cluster_state.state import Level, StoreDefinition, StoreSharding
 from hypercache.limits import (
     STORE_NAME_MAX_BYTES,
@@ -55,13 +56,14 @@ def create_store(state: ControlState, command: CreateStore, index: int) -> Effec
 
 
 def drop_store(state: ControlState, command: DropStore) -> Effect:
-    """Delete a store's definition."""
+    """Delete a store's definition and its plug-in metadata."""
     if _RESERVED.fullmatch(command.name):
         return refused(state, Code.RESERVED, f"store '{command.name}' is built in")
     if command.name not in state.stores:
         return refused(state, Code.UNKNOWN, f"no such store: {command.name[:STORE_NAME_MAX_BYTES]!r}")
     stores = {name: store for name, store in state.stores.items() if name != command.name}
     sharding = {name: each for name, each in state.sharding.items() if name != command.name}
+    state = without_entries(state, (command.name,), flushed=False)
     return Effect(msgspec.structs.replace(state, stores=stores, sharding=sharding))
 
 
@@ -89,7 +91,9 @@ def accept_loss(state: ControlState, command: AcceptLoss, index: int) -> Effect:
 def empty_store(state: ControlState, command: EmptyStore, index: int) -> Effect:
     """Empty a quorum store, as if this entry had created it."""
     known = _quorum_store(state, command.name)
-    return known if isinstance(known, Effect) else _with_store(state, msgspec.structs.replace(known, created_index=index))
+    if isinstance(known, Effect):
+        return known
+    return _with_store(without_entries(state, (known.name,), flushed=True), msgspec.structs.replace(known, created_index=index))
 
 
 def _quorum_store(state: ControlState, name: str) -> StoreDefinition | Effect:

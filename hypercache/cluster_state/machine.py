@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from hypercache.cluster_state.apply import apply_configuration, apply_encoded
 from hypercache.cluster_state.commands import encode_outcome
+from hypercache.cluster_state.metadata import without_entries
 from hypercache.cluster_state.state import ControlState, decode_state, encode_state
 from hypercache.listeners import Listeners
 
@@ -29,6 +32,12 @@ class ControlMachine:
     def membership_changed(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
         """Record a committed, non-joint Raft configuration."""
         self._become(apply_configuration(self.state, voters, learners))
+
+    def store_flushed(self, name: str) -> None:
+        """Delete the plug-in metadata of a raft store that the entry being applied has flushed."""
+        state = without_entries(self.state, (name,), flushed=True)
+        if state is not self.state:
+            self._become(replace(state, version=state.version + 1))
 
     def knows(self, client_id: int) -> bool:
         """Return True if a node's proposals are applied: it is a member, or there are no members yet."""

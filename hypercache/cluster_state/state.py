@@ -100,6 +100,7 @@ class Member(msgspec.Struct, frozen=True):
     configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported
     zone: str = ""  # its failure domain; empty until it has reported one
     unsaved_since_ms: int = 0  # its disk may have keys that were deleted after this Unix time; 0 if it has none
+    plugins: tuple[str, ...] = ()  # the names of the store plug-ins that it last reported, sorted
 
     @property
     def may_vote(self) -> bool:
@@ -213,6 +214,15 @@ class FailoverRecord(msgspec.Struct, frozen=True):
         return self.is_agreed and replicas > self.absent
 
 
+class PluginMetadata(msgspec.Struct, frozen=True):
+    """The entries that one store plug-in keeps for one store (`hypercache.cluster_state.metadata`)."""
+
+    store: str
+    plugin: str
+    entries: dict[bytes, bytes]  # sorted by name; never empty
+    survives_flush: bool = False
+
+
 class ControlState(msgspec.Struct, frozen=True):
     """The cluster state after one entry. It is immutable: each change creates a new object."""
 
@@ -242,6 +252,7 @@ class ControlState(msgspec.Struct, frozen=True):
     databases: Mapping[int, str] = {}  # the named stores that database numbers select
     feature_level: int = 0  # the committed level, which never falls; 0 for none (`hypercache.cluster_state.feature_level`)
     failovers: Mapping[int, FailoverRecord] = {}  # by the id of the failed member
+    metadata: Mapping[tuple[str, str], PluginMetadata] = {}  # by store and plug-in
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -313,6 +324,7 @@ class _Stored(msgspec.Struct, frozen=True):
     databases: tuple[tuple[int, str], ...] = ()
     feature_level: int = 0
     failovers: tuple[FailoverRecord, ...] = ()
+    metadata: tuple[PluginMetadata, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -341,6 +353,7 @@ def encode_state(state: ControlState) -> bytes:
             databases=tuple(sorted(state.databases.items())),
             feature_level=state.feature_level,
             failovers=tuple(state.failovers[node_id] for node_id in sorted(state.failovers)),
+            metadata=tuple(state.metadata[key] for key in sorted(state.metadata)),
         )
     )
 
@@ -374,4 +387,5 @@ def decode_state(data: bytes) -> ControlState:
         databases=dict(stored.databases),
         feature_level=stored.feature_level,
         failovers={each.node_id: each for each in stored.failovers},
+        metadata={(each.store, each.plugin): each for each in stored.metadata},
     )

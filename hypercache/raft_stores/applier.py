@@ -38,6 +38,7 @@ class _Server:
     """The server context of logged commands, identical on every node. It doubles as the groups that they use."""
 
     fill_leases = None
+    metadata = None  # the state machine deletes that of a flushed store
     packing = Packing()
     redis_version = ServerContext.redis_version
     router = auto_sharding = None
@@ -46,7 +47,7 @@ class _Server:
     unsupported: Final[Mapping[str, str]] = {}  # the proposer of an entry has checked its features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
-        self.config = self.local = self.process = self.stats = self
+        self.cluster = self.config = self.local = self.process = self.stats = self
         self.table = table
         self.value_max_bytes = value_max_bytes
         self.report_failure = report_failure
@@ -77,7 +78,7 @@ class _Session:
     no_touch = import_source = False
     authenticated = True
     clustered = scripted = False
-    tracking = None
+    tracking = metadata_flush = None
 
     def __init__(self, server: _Server) -> None:
         self.server = server

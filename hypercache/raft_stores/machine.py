@@ -56,6 +56,7 @@ class ClusterMachine:
         self._rng = rng
         self._is_importing = is_importing
         control.changed.subscribe(self._changed)
+        stores.flushed.subscribe(control.store_flushed)
         stores.define(control.state.stores)
 
     def prepare(self, data: bytes) -> bytes:

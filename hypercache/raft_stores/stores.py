@@ -84,6 +84,7 @@ class RaftStores:
         self.touched = touched  # called when entries may have changed keys that clients have read here
         # Called for each batch of commands with the store's number, the batch's keys, its proposer, and whether its marks held.
         self.batch_applied: Listeners[[int, list[bytes], int, bool]] = Listeners()
+        self.flushed: Listeners[[str]] = Listeners()  # called with the name of a store that an entry has flushed
         self.reservation_applied: Listeners[[list[bytes]]] = Listeners()  # called with each command for store 0
         self._by_number: dict[int, Store] = {}
         self._importing = False
@@ -183,7 +184,10 @@ class RaftStores:
                 continue
             if store.now_ms != now:
                 store.advance(now)
+            flushes = store.local_flushes
             replies.append(applier.run(store, resp, requests))
+            if store.local_flushes != flushes:
+                self.flushed(store.name)
             if len(requests) == 1 and (keys := batch_keys(requests[0])):
                 self.batch_applied(number, keys, proposer, replies[-1][0] != null_array(resp & ~IMPORTER_BIT))
             if store.soonest <= now:

@@ -52,6 +52,7 @@ _COMMAND_MODULES: Final = (
     "stats.tracing",
     "commands.cluster.snapshot",
     "commands.cluster.stores",
+    "commands.cluster.metadata",
     "commands.cluster.nodes",
     "commands.cluster.continuity",
     "commands.cluster.config",

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
         ClusterMembers,
         KeyspaceLike,
         Libraries,
+        Metadata,
         NamedStores,
         ReplyFence,
         Router,
@@ -55,7 +56,12 @@ if TYPE_CHECKING:
     from hypercache.resp.stats.tracing import CommandTracer
     from hypercache.resp.topology import Topology
 
-_PYTHON_FEATURES: Final = frozenset(("BACKUPS",))
+_PYTHON_FEATURES: Final = frozenset(
+    (
+        "METADATA",
+        "BACKUPS",
+    )
+)
 """The features that no compiled command needs."""
 
 
@@ -66,6 +72,7 @@ class Services(TypedDict, total=False):
     auto_sharding: AutoSharding | None
     members: ClusterMembers
     libraries: Libraries
+    metadata: Metadata
     barrier: Barrier
     reply_fence: ReplyFence
     router: Router
@@ -138,6 +145,7 @@ class ServerContext:
             barrier=services.get("barrier"),
             topology=services.get("topology"),
             libraries=services.get("libraries"),
+            metadata=services.get("metadata"),
             reply_fence=services.get("reply_fence"),
             near=services.get("near"),
         )

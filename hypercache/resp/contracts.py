@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
+    from twisted.internet.defer import Deferred
+
+    from hypercache.listeners import Listeners
     from hypercache.resp.acl.catalogue import Catalogue
     from hypercache.resp.acl.rules import User
     from hypercache.resp.acl.users import Change
@@ -342,6 +345,20 @@ class Libraries(Protocol):
         name. ``of_all`` means that the client sends the command to every node, as cluster clients do: a change that another node
         has just made then counts as success.
         """
+
+
+class Metadata(Protocol):
+    """The cluster metadata of store plug-ins. Each change fails with CommandError, or fires once all live members have it."""
+
+    on_change: Listeners[[str, str]]  # called with the store and the plug-in whose entries have changed
+
+    def entries(self, store: str, plugin: str) -> Mapping[bytes, bytes]: ...
+    def owners(self) -> list[tuple[str, str]]: ...
+    def compare_and_set(
+        self, store: str, plugin: str, name: bytes, expected: bytes | None, value: bytes | None
+    ) -> Deferred[bool]: ...
+    def flushable_stores(self) -> set[str]: ...
+    def flush(self, stores: Sequence[str]) -> Deferred[bool]: ...
 
 
 class UserCommitter(Protocol):

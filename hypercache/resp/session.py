@@ -10,6 +10,8 @@ from hypercache.resp.client_writes import ClientWrites
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.defer import Deferred
+
     from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import KeyspaceLike, StoreLike
@@ -58,6 +60,7 @@ class Session:
         "library_version",
         "listens",
         "mapped_number",
+        "metadata_flush",
         "name",
         "no_evict",
         "no_touch",
@@ -116,6 +119,8 @@ class Session:
         # Holds back all further output until the returned function is called; None if the session has no connection of its own.
         self.hold_output: Callable[[], Callable[[], None]] | None = None
         self.holds = 0  # how many of those functions have not been called yet
+        # Without `hold_output`, what the reply to the current transaction or script waits for after a flush in it.
+        self.metadata_flush: Deferred[bytes] | None = None
         # CLIENT TRACKING state; None if tracking is off.
         self.tracking: Tracking | None = None
         # To defer its reply, a command sets this and returns None. The engine calls it once, with a callback that takes the reply.

@@ -186,6 +186,7 @@ def _build_cluster(env: NodeEnvironment, data: DataParts, close_clients: Callabl
         rng=env.rng,
         wall=env.wall,
         make_control=lambda machine: env.control_plane(machine, sharding, close_clients),
+        store_plugins=env.plugins.store_plugins,
     )
     control = consensus.control
     port = env.cluster_port(
@@ -241,6 +242,7 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
     services = routing.services | Services(
         members=consensus.members,
         libraries=consensus.libraries,
+        metadata=consensus.metadata,
         saving=data.persistence,
         scripts=script_environment(env.reactor, env.script_clock),
         wall=lambda: int(env.wall() * 1_000_000),

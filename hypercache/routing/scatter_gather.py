@@ -13,6 +13,7 @@ from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.execution.metadata_flush import flush_metadata, flushable_names
 from hypercache.resp.replies import OK, error
 from hypercache.resp.table import Shares
 from hypercache.routing.flush import OwnSlotsFlush
@@ -158,7 +159,16 @@ class ScatterGather:
             request = shard_queries.share_request(shard_queries.share_flush, which, b"%d" % stamp)
             self._gather_from_live(session, task, list(replies), shard_queries.share_flush, request, flushed)
 
-        def flushed(_: Mapping[int, bytes]) -> None:
+        def flushed(replies: Mapping[int, bytes]) -> None:
+            # Only a flush of stores with plug-in metadata needs the Raft log. One node proposes the deletion.
+            node = next((node for node, reply in replies.items() if reply == shard_queries.HAS_METADATA), 0)
+            if node:
+                request = shard_queries.share_request(shard_queries.share_flush_metadata, which)
+                self._gather(session, task, [node], shard_queries.share_flush_metadata, request, confirm, task.reply)
+            else:
+                confirm([])
+
+        def confirm(_: list[bytes]) -> None:
             barrier = session.server.cluster.barrier
             if barrier is None or not barrier.has_peers:
                 task.reply(OK)
@@ -172,6 +182,12 @@ class ScatterGather:
         """Delete the keys in this node's primary slots, once it serves all of them."""
         delete = session.server.table.commands["del"]
 
+        def emptied(reply: bytes) -> None:
+            if reply == OK:
+                flush_metadata(session, flushable_names(session, shard_queries.stores_to_flush(session, which)), task.reply)
+            else:
+                task.reply(reply)
+
         def served(replies: list[bytes]) -> None:
             OwnSlotsFlush(
                 self._router,
@@ -179,7 +195,7 @@ class ScatterGather:
                 self._options.is_backlogged,
                 delete,
                 shard_queries.stores_to_flush(session, which),
-                task.reply,
+                emptied,
             )
 
         self._query_primaries(session, task, shard_queries.share_count, [], served)

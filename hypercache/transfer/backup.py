@@ -17,6 +17,7 @@ from hypercache.transfer.locations import STANDARD_STREAM, reading, source_name,
 from hypercache.transfer.rdb_file import (
     BACKUP_HEADER,
     DATABASE_FIELD,
+    METADATA_FIELD,
     RDB_HEADER,
     STORE_FIELD,
     USER_FIELD,
@@ -46,11 +47,12 @@ if TYPE_CHECKING:
 _STORE_OPTIONS: Final = (b"level", b"replicas", b"maxmemory", b"eviction", b"ttl", b"conflict", b"resolver", b"sharding")
 _CLEAR_USER: Final = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
 _NUMBERED: Final = re.compile(r"default|db\d+")
+_METADATA_ENTRIES: Final = "plug-in metadata entries"
 _MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
 
 
 def backup(source: Connection, path: Location, report: Report, *, reconnect: Callable[[], Connection] | None = None) -> None:
-    """Write all stores, their definitions, the users and the functions to a file.
+    """Write all stores, their definitions and plug-in metadata, the users and the functions to a file.
 
     If the cluster cannot serve every store, ``reconnect`` opens a connection through which the node's own copies are saved.
     """
@@ -129,6 +131,7 @@ def _write_backup(
             if first or name in named:
                 saved.append(name)
         snapshot.close()
+        _write_metadata(source, stores, writer, report)
         for number, name in mapped.items():
             writer.field(DATABASE_FIELD, f"MAP {number} {name}".encode())
         users = source.attempt("ACL", "LIST")
@@ -173,6 +176,10 @@ def _export(source: Connection, path: Location, report: Report) -> None:
                 assert isinstance(entry, Key), "pages have only keys"
                 writer.write(_for_redis(entry, report))
         snapshot.close()
+        for owner, plugin, name, _ in _metadata(source):
+            report.omit(
+                f"the metadata of plug-in {plugin.decode()}, such as index definitions, is not exported", owner + b" " + name
+            )
         writer.finish()
 
 
@@ -215,6 +222,8 @@ def restore(path: Location, target: Connection, report: Report, *, merge: bool, 
                     stores_with_ttl.add(loader.selected)
             elif entry.name == DATABASE_FIELD:
                 _restore_database(entry.value.split(), loader)
+            elif entry.name == METADATA_FIELD:
+                _restore_metadata(_metadata_in(entry), loader)
             elif entry.name == USER_FIELD:
                 users.append(entry.value.split(b" ")[1:])
             report.progress("restoring", reader.position, size)
@@ -254,6 +263,9 @@ def _catalog(file: BinaryIO, name: str, report: Report) -> tuple[dict[str, int],
             keys[store] = keys.get(store, 0) + (entry.count if isinstance(entry, KeyCommands) else 1)
         elif entry.name == USER_FIELD:
             report.counts["users"] += 1
+        elif entry.name == METADATA_FIELD:
+            keys.setdefault(_store_of(_metadata_in(entry)), 0)
+            report.counts[_METADATA_ENTRIES] += 1
         elif entry.name == DATABASE_FIELD and entry.value.startswith(b"MAP "):
             _, number, target = entry.value.decode().split()
             mapped[int(number)] = target
@@ -277,7 +289,7 @@ def _chosen_stores(file: BinaryIO, name: str, stores: Sequence[str], report: Rep
 
 
 def _entries_of(stores: set[str], entries: Iterator[Entry]) -> Iterator[Entry]:
-    """Yield the definitions, the sharding modes and the keys of some stores."""
+    """Yield the definitions, the sharding modes, the plug-in metadata and the keys of some stores."""
     store = ""
     for entry in entries:
         if started := _started_store(entry):
@@ -285,6 +297,10 @@ def _entries_of(stores: set[str], entries: Iterator[Entry]) -> Iterator[Entry]:
             if store in stores:
                 # By name, because the target may map the number to a store that was not chosen.
                 yield Field(STORE_FIELD, store.encode()) if isinstance(entry, Database) else entry
+        elif isinstance(entry, Field) and entry.name == METADATA_FIELD:
+            words = _metadata_in(entry)
+            if (name := _store_of(words)) in stores:
+                yield Field(METADATA_FIELD, pack(name.encode(), *words[1:]))
         elif isinstance(entry, Field):
             words = entry.value.split()
             if entry.name == DATABASE_FIELD and words[0] == b"SET" and (name := numbered_store(int(words[1]))) in stores:
@@ -340,6 +356,41 @@ def _write_libraries(source: Connection, writer: RdbWriter, report: Report) -> N
     for code in [] if isinstance(reply, ReplyError) else rdb.restore_libraries(reply):
         writer.library(code)
         report.counts["function libraries"] += 1
+
+
+def _metadata(source: Connection) -> list[list[bytes]]:
+    """Return the store, plug-in, name and value of each metadata entry. Earlier releases have none."""
+    reply = source.attempt("HYPERCACHE.METADATA", "LIST")
+    if isinstance(reply, ReplyError) and "unknown" not in str(reply):
+        raise TransferError(f"{source.name} refused HYPERCACHE.METADATA LIST: {reply}")
+    return [] if isinstance(reply, ReplyError) else reply
+
+
+def _write_metadata(source: Connection, stores: list[int | str], writer: RdbWriter, report: Report) -> None:
+    """Write each entry with the name or number under which its store's keys were written, so that a restore keeps them together."""
+    selectors = {(numbered_store(each) if isinstance(each, int) else each).encode(): str(each).encode() for each in stores}
+    for store, *entry in _metadata(source):
+        # A store that was created during the backup is not in it.
+        if store in selectors:
+            writer.field(METADATA_FIELD, pack(selectors[store], *entry))
+            report.counts[_METADATA_ENTRIES] += 1
+
+
+def _metadata_in(field: Field) -> list[bytes]:
+    """Return the store, plug-in, name and value in a `METADATA_FIELD`."""
+    return CommandParser().parse(field.value)[0]
+
+
+def _store_of(metadata: list[bytes]) -> str:
+    return numbered_store(int(metadata[0])) if metadata[0].isdigit() else metadata[0].decode()
+
+
+def _restore_metadata(metadata: list[bytes], loader: Loader) -> None:
+    loader.flush()
+    if isinstance(reply := loader.target.attempt("HYPERCACHE.METADATA", "SET", *metadata), ReplyError):
+        loader.report.omit(f"plug-in metadata was refused: {reply}", b" ".join(metadata[:3]))
+    else:
+        loader.report.counts[_METADATA_ENTRIES] += 1
 
 
 def _for_redis(key: Key, report: Report) -> bytes:

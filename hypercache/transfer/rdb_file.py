@@ -34,6 +34,8 @@ STORE_FIELD: Final = b"hypercache-store"
 """Auxiliary field: a named store's name and options. The following keys belong to that store."""
 DATABASE_FIELD: Final = b"hypercache-database"
 """Auxiliary field: the arguments of a HYPERCACHE.STORE command that configures a database number."""
+METADATA_FIELD: Final = b"hypercache-metadata"
+"""Auxiliary field: an entry of a store plug-in, as a RESP array of the arguments of HYPERCACHE.METADATA SET."""
 USER_FIELD: Final = b"hypercache-user"
 """Auxiliary field: a line of ACL LIST."""
 

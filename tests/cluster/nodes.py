@@ -76,7 +76,7 @@ class Peer(ABC):
         settings = load_settings(overrides=[*given, *overrides])
         settings = replace(settings, replication=replace(settings.replication, **(replication or {})))
         env = NetworkEnvironment(self, settings, announces or {})
-        self.clock, self.identity = env.reactor, env.identity
+        self.env, self.clock, self.identity = env, env.reactor, env.identity
         try:
             self.port = port = self._start(env)
         except HyperCacheError:

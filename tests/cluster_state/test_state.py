@@ -14,6 +14,7 @@ from hypercache.cluster_state.commands import (
     AddMember,
     BeginPlan,
     ChangeLibraries,
+    ChangeMetadata,
     Command,
     CreateStore,
     DropStore,
@@ -97,6 +98,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         CreateStore("bank", "raft"),
         SetUser("ada", b"on"),
         ChangeLibraries(add=(Library("lib", b"code", (LibraryFunction("f"),)),)),
+        ChangeMetadata("bank", "search", b"index", None, b"definition"),
         BeginPlan("why", ring_of([1, 2])),
     ):
         plane.apply(command)

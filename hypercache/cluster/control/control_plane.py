@@ -92,6 +92,7 @@ class ControlPlane:
     ) -> None:
         self.consensus: Consensus | None = None  # the Raft driver; None until the node belongs to a cluster
         self.data = data or DataPlane()
+        self.store_plugins: tuple[str, ...] = ()  # the sorted names that this node reports; set before `attach`
         # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
         self.drain_clients = drain_clients
         self._left = left  # called when this node is removed from the cluster
@@ -167,7 +168,7 @@ class ControlPlane:
             self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
 
     def last_state(self) -> ControlState | None:
-        """Return the ACL users and the database mapping in the recovered log, before it is replayed; None if there is no log."""
+        """Return the users, database mapping and plug-in metadata in the recovered log, before its replay; None without a log."""
         if self._storage is None or self._recovered is None:
             return None
         return last_state(self._storage, self._recovered)
@@ -258,6 +259,7 @@ class ControlPlane:
             interval=settings.cluster.heartbeat,
             sharding=Sharding(settings.cluster.sharding),
             zone=membership.facts.zone,
+            plugins=self.store_plugins,
             data=self.data,
             # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
             is_in_sync=lambda: self.boot_barrier.all_known() and self.data.is_in_sync(),

@@ -52,6 +52,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "STREAM_REFERENCES": Feature("XDELEX, XACKDEL and their trimming options", Capability.STREAM_REFERENCES, _DATA_ROLES, level=3),
     "TAGS": Feature("tags", Capability.TAGS, _DATA_ROLES, level=3),
     "BACKUPS": Feature("point-in-time backups and restores in parts", level=4),
+    "METADATA": Feature("index definitions and other plug-in metadata", level=4),
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,), level=2),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,), level=2),
     "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY), level=3),

@@ -25,6 +25,7 @@ from hypercache.cluster_state.commands import (
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
+    ReportPlugins,
     ReportUnsaved,
     SetDefaultSharding,
     SetMemberState,
@@ -96,6 +97,7 @@ class Reconciler:
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
         sharding: Sharding = Sharding.AUTO,
         zone: str = "",
+        plugins: tuple[str, ...] = (),
         data: DataPlane | None = None,
         is_in_sync: Callable[[], bool] = lambda: True,
         is_fit: Callable[[], bool] = lambda: True,
@@ -127,6 +129,7 @@ class Reconciler:
         self._interval = interval  # seconds between checks; the heartbeat interval
         self._sharding = sharding  # this node's `cluster.sharding`
         self._zone = zone
+        self._plugins = plugins  # the names of this node's store plug-ins, sorted
         self._checked_at = 0.0
         self._last_report: tuple[int, frozenset[int]] = (0, frozenset())
         # Leader state: each member's suspects with the time of the report, and since when each member has been down.
@@ -273,8 +276,8 @@ class Reconciler:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
         In order: its address for Redis Cluster clients and its zone, which must precede its slots; its configured weight and
-        sharding; that it has closed its clients, if it is leaving; whether it is in sync; the failovers that it confirms; and the
-        age of its snapshot.
+        sharding; its store plug-ins; that it has closed its clients, if it is leaving; whether it is in sync; the failovers that it
+        confirms; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -288,6 +291,8 @@ class Reconciler:
             return SetWeight(own.node_id, own.vnodes, said=True)
         if known.configured_sharding is not self._sharding and is_supported(state):
             return SetDefaultSharding(own.node_id, self._sharding)
+        if known.plugins != self._plugins and state.feature_level >= FIRST_COMMITTED_LEVEL:
+            return ReportPlugins(own.node_id, self._plugins)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
         if not state.in_ring(own.node_id):
@@ -376,7 +381,7 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
-            log = _log.debug if isinstance(command, ReportUnsaved) else _log.info
+            log = _log.debug if isinstance(command, ReportUnsaved | ReportPlugins) else _log.info
             log("cluster change: {what}", what=_describe(command, self._state()))
         else:
             self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
@@ -432,6 +437,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.replica)} confirms the failover of node {state.format_nodes(command.node_id)}"
     if isinstance(command, ReportUnsaved):
         return f"node {state.format_nodes(command.node_id)} has {'some' if command.since_ms else 'no'} unsaved changes"
+    if isinstance(command, ReportPlugins):
+        return f"the store plug-ins of node {state.format_nodes(command.node_id)} are: {', '.join(command.plugins) or 'none'}"
     if isinstance(command, UpdateMember):
         where = command.cluster_client_address or "its plain client port"
         zone = f"; its zone is {command.zone}" if command.zone else ""

@@ -1,7 +1,7 @@
-"""Reads the ACL users and the database mapping from a node's Raft log before the log is replayed.
+"""Reads the ACL users, the database mapping and the plug-in metadata from a node's Raft log before the log is replayed.
 
 After a restart, entries are applied only as the group confirms them, but clients connect at once. A revoked permission must not
-come back during that time, and a mapped database must not select its former store.
+come back during that time, a mapped database must not select its former store, and a plug-in must not see an older entry.
 """
 
 from __future__ import annotations
@@ -29,15 +29,18 @@ def last_users(storage: RaftStorage, recovered: Recovered) -> Mapping[str, bytes
 
 
 def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
-    """Return the users and databases after the snapshot and all later entries, committed or not. Raises MalformedMessageError."""
+    """Return those parts of the state after the snapshot and all later entries, committed or not. Raises MalformedMessageError."""
     state = ControlState()
     if recovered.snapshot.index:
         _, rest = opened(storage.load_snapshot())
         state = ControlMachine.load(next(frames(rest), b""))
+    seen: set[tuple[int, int]] = set()  # a retried proposal may be in the log twice
     for entry in recovered.entries:
         # The tags of the relevant commands contain these words, so this skips decoding nearly all other entries.
-        if entry.type == EntryType.DATA and any(word in entry.data for word in (b"User", b"Store", b"Database")):
-            _, _, kind, rest_of_entry = split_entry(proposal_of(entry.data).data)
-            if kind == EntryKind.CONTROL:
+        if entry.type == EntryType.DATA and any(word in entry.data for word in (b"User", b"Store", b"Database", b"Metadata")):
+            proposed = proposal_of(entry.data)
+            _, _, kind, rest_of_entry = split_entry(proposed.data)
+            if kind == EntryKind.CONTROL and (proposed.client_id, proposed.sequence) not in seen:
+                seen.add((proposed.client_id, proposed.sequence))
                 state = apply_encoded(state, rest_of_entry, 0, 0).state
     return state

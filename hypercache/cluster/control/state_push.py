@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.logger import Logger
 
 from hypercache.cluster_state.state import ControlState, encode_state
@@ -69,5 +70,6 @@ class StatePusher:
     def _current(self) -> ClusterState:
         state = self._state()
         if state is not self._encoded_state:
-            self._encoded_state, self._message = state, ClusterState(state.version, encode_state(state))
+            # Plug-in metadata can be large, and only cache nodes use it.
+            self._encoded_state, self._message = state, ClusterState(state.version, encode_state(replace(state, metadata={})))
         return self._message

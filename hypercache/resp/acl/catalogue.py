@@ -38,8 +38,10 @@ class _Rule(msgspec.Struct, frozen=True):
 
 
 def concerns_all_stores(entry: Command) -> bool:
-    """Return whether a command needs ``alldbs``: it flushes all stores, or manages stores and their numbers."""
-    return entry.flushes == "all" or (entry.name.startswith("hypercache.store|") and "admin" in entry.flags)
+    """Return whether a command needs ``alldbs``: it flushes all stores, or manages stores, their numbers or their metadata."""
+    return entry.flushes == "all" or (
+        entry.name.startswith(("hypercache.store|", "hypercache.metadata|")) and "admin" in entry.flags
+    )
 
 
 class Catalogue:

@@ -18,6 +18,7 @@ from hypercache.resp.arguments import is_integer, parse_int
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.confirmation import Confirmation
 from hypercache.resp.execution.internal_request import runs_locally, submit
+from hypercache.resp.execution.metadata_flush import reply_after_nested_flush
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
@@ -134,8 +135,10 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         return later.reply if isinstance(later, Confirmation) else error(_NOT_ALLOWED.format(name=entry.name))
 
     if not any(entry.runs_script for entry in entries):
-        return run()
-    return None if fetch(session, args, map(unwrap_request, requests)) else session.server.scheduler.run(session, run)
+        return reply_after_nested_flush(session, args, run())
+    if fetch(session, args, map(unwrap_request, requests)):
+        return None
+    return reply_after_nested_flush(session, args, session.server.scheduler.run(session, run))
 
 
 def _holds(session: Session, name: bytes, key: bytes, mark: bytes) -> bool:

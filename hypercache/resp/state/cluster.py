@@ -8,7 +8,16 @@ import msgspec
 
 from hypercache.resp.commands.cluster.near_get import NearReads
 from hypercache.resp.commands.cluster.wait import WaitService
-from hypercache.resp.contracts import Barrier, ClusterMembers, ClusterReports, Libraries, NamedStores, Overrides, ReplyFence
+from hypercache.resp.contracts import (
+    Barrier,
+    ClusterMembers,
+    ClusterReports,
+    Libraries,
+    Metadata,
+    NamedStores,
+    Overrides,
+    ReplyFence,
+)
 from hypercache.resp.topology import Topology
 
 
@@ -26,5 +35,6 @@ class ClusterServices(msgspec.Struct, kw_only=True):
     # A proxy has no keys and represents the whole cluster, so it lacks these.
     topology: Topology | None = None  # slot ownership
     libraries: Libraries | None = None
+    metadata: Metadata | None = None
     reply_fence: ReplyFence | None = None
     near: NearReads | None = None  # sends invalidations to near caches

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.cluster.clients.member_commands import MemberCommands
@@ -21,6 +21,7 @@ from hypercache.raft_stores.gateway import Gateway
 from hypercache.raft_stores.libraries import ClusterLibraries
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.maintenance import RaftMaintenance
+from hypercache.raft_stores.metadata import ClusterMetadata
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.stores import RaftStores
@@ -68,6 +69,7 @@ class RaftWiring:
         rng: random.Random,
         wall: Callable[[], float],
         make_control: Callable[[ClusterMachine], ControlPlane],
+        store_plugins: Mapping[str, Any] | None = None,
     ) -> None:
         # Notified of the old and the new cluster state, once all components have applied a change.
         self.observers: Listeners[[ControlState, ControlState]] = Listeners()
@@ -106,6 +108,7 @@ class RaftWiring:
         Gateway(
             control, raft_stores, reactor, unsupported=lambda: features.unsupported, write_refusal=lambda: identity.write_refusal
         )
+        self.metadata = self._make_metadata(log, reactor, store_plugins or {}, recovered)
         self._maintenance = RaftMaintenance(control, raft_stores, reactor, wall)
         machine.on_control.subscribe(
             self._update_features,
@@ -113,6 +116,7 @@ class RaftWiring:
             self.stores.changed,
             self._update_databases,
             self.libraries.changed,
+            self.metadata.changed,
             self.users.changed,
             lambda before, after: sharding.ring.applied(after),
             control.state_changed,
@@ -120,6 +124,20 @@ class RaftWiring:
             self.observers,
             # Last, because this replies to clients.
             lambda before, after: self.stores.waiters.applied(after),
+        )
+
+    def _make_metadata(
+        self, log: ConfirmedLog, reactor: IReactorTime, factories: Mapping[str, Any], recovered: ControlState | None
+    ) -> ClusterMetadata:
+        self.control.store_plugins = tuple(sorted(factories))
+        return ClusterMetadata(
+            log,
+            self.stores.waiters,
+            reactor,
+            plugins={name: bool(getattr(each, "metadata_survives_flush", False)) for name, each in factories.items()},
+            recovered=recovered,
+            is_replayed=self._is_replayed,
+            unsupported=lambda: self.features.unsupported,
         )
 
     def serve(self, server: ServerContext) -> None:
@@ -152,10 +170,12 @@ class RaftWiring:
             self.features.update(after)
             self._keyspace.share_expiry_events(shared=after.feature_level >= _EXPIRY_EVENTS_LEVEL)
 
+    def _is_replayed(self, state: ControlState) -> bool:
+        own = state.members.get(self._identity.node_id)
+        return own is not None and own.boot == self._identity.boot
+
     def _update_databases(self, before: ControlState, after: ControlState) -> None:
-        own = after.members.get(self._identity.node_id)
-        is_replayed = own is not None and own.boot == self._identity.boot
-        databases = after.databases if is_replayed else {**after.databases, **self._databases}
+        databases = after.databases if self._is_replayed(after) else {**after.databases, **self._databases}
         if before.stores is not after.stores or databases != self._databases:
             self._databases = databases
             if self._database_map is not None:

@@ -17,6 +17,7 @@ from hypercache.limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion
+from hypercache.resp.execution.metadata_flush import flush_metadata, flushable_names
 from hypercache.resp.execution.tag_invalidation import Invalidation, Progress, invalidate_logged, invalidate_slice
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer, simple
@@ -36,6 +37,7 @@ _Decoded = TypeVar("_Decoded")
 OTHER_RING: Final = "TRYAGAIN this node has a different ring version"
 NOT_SERVED: Final = "TRYAGAIN hash slot {slot} of the store is being taken over"
 _GROUP: Final = "server"
+HAS_METADATA: Final = simple(b"METADATA")
 SHARE: Final = "hypercache.share"
 """The container name of these commands."""
 
@@ -206,7 +208,7 @@ def share_clock(session: Session, args: list[bytes]) -> bytes:
 
 @_command(f"{SHARE}|flush", 4, "write idempotent", "Removes all records up to a stamp.")
 def share_flush(session: Session, args: list[bytes]) -> bytes:
-    """Remove all records with stamps up to the given one: ``store|all stamp``."""
+    """Remove all records with stamps up to the given one: ``store|all stamp``. Reply with OK or `HAS_METADATA`."""
     stamp = args[3]
     if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
         raise CommandError("ERR the flush stamp is invalid or too far in the future; check the nodes' clocks")
@@ -214,7 +216,13 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
         store.apply_flush(int(stamp))
     if args[2] == b"all":
         session.keyspace.flush_undefined(int(stamp))
-    return OK
+    return HAS_METADATA if flushable_names(session, stores_to_flush(session, args[2])) else OK
+
+
+@_command(f"{SHARE}|flush-metadata", 3, "write idempotent", "Deletes the plug-in metadata of flushed stores.")
+def share_flush_metadata(session: Session, args: list[bytes]) -> None:
+    """Delete the entries in the whole cluster: ``store|all``."""
+    session.later = partial(flush_metadata, session, flushable_names(session, stores_to_flush(session, args[2])))
 
 
 def _decoded(argument: bytes, kind: type[_Decoded]) -> _Decoded:
@@ -257,7 +265,7 @@ share = container(
     "Internal commands that query a node's share of a store.",
     (
         *(share_count, share_keys, share_dump, share_random, share_clock, share_flush, share_invalidate, share_invalidate_logged),
-        *(share_freeze, share_freeze_copy, share_page, share_renew, share_release),
+        *(share_freeze, share_freeze_copy, share_page, share_renew, share_release, share_flush_metadata),
     ),
     arity=-3,
     group=_GROUP,

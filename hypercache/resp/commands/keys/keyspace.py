@@ -18,6 +18,7 @@ from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
 from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.execution.internal_request import call_here
+from hypercache.resp.execution.metadata_flush import reply_after_flush
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, Pieces, array, bulk, bulk_or_nil, integer
 from hypercache.resp.reply_scanner import elements
@@ -234,10 +235,10 @@ def check_flush(args: list[bytes]) -> None:
     tips="request_policy:all_shards response_policy:all_succeeded",
     complexity="O(1) on each node; memory is freed in the background",
 )
-def flushdb(session: Session, args: list[bytes]) -> bytes:
+def flushdb(session: Session, args: list[bytes]) -> bytes | None:
     check_flush(args)
     session.store.flush()
-    return OK
+    return reply_after_flush(session, args, [session.store])
 
 
 @_command(
@@ -260,11 +261,13 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
             return None
         if not router.holds_all:
             raise CommandError("ERR FLUSHALL in a script or transaction cannot reach the stores on other nodes; use FLUSHDB")
-    for store in session.keyspace.all_stores():
-        if (store.log is None or store is session.store) and store.level != QUORUM:
-            store.flush()
+    stores = [
+        each for each in session.keyspace.all_stores() if (each.log is None or each is session.store) and each.level != QUORUM
+    ]
+    for store in stores:
+        store.flush()
     session.keyspace.flush_undefined()
-    return OK
+    return reply_after_flush(session, args, stores)
 
 
 @_command(
