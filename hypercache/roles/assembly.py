@@ -266,6 +266,7 @@ def _build_store_plugins(env: NodeEnvironment, keyspace: Keyspace, server: Serve
         timer=env.timer,
         timed=env.stopwatch.call,
         is_suspended=lambda: server.scheduler.suspended,
+        metadata=server.cluster.metadata,
     )
     return plugins
 

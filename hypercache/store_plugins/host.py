@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.interfaces import IMemoryReporter
+from hypercache.interfaces import IMemoryReporter, IMetadataObserver
 from hypercache.limits import CHANGED_KEYS_STEP_MAX_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS
 from hypercache.store_plugins.calls import PluginCalls
 from hypercache.store_plugins.feed import ChangeFeed
+from hypercache.store_plugins.metadata import MetadataView
 from hypercache.store_plugins.view import StoreView
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+    from hypercache.resp.contracts import Metadata
     from hypercache.resp.session import Session
     from hypercache.store import Keyspace, Store
 
@@ -64,6 +66,7 @@ class StorePlugins:
         timer: returns monotonic seconds.
         timed: calls a function of a plug-in and records if it is slow. It takes the plug-in's name, the function and its arguments.
         is_suspended: returns whether a script has been interrupted, whose partial writes must not be seen.
+        metadata: the cluster metadata of all plug-ins; None for an engine without a cluster.
     """
 
     def __init__(
@@ -75,9 +78,11 @@ class StorePlugins:
         timer: Callable[[], float],
         timed: Callable[..., Any],
         is_suspended: Callable[[], bool],
+        metadata: Metadata | None = None,
     ) -> None:
         self._factories = factories
         self._keyspace = keyspace
+        self._metadata = metadata
         self._clock = clock
         self._timer = timer
         self._is_suspended = is_suspended
@@ -86,6 +91,8 @@ class StorePlugins:
         self._next_step: IDelayedCall | None = None
         self._is_stopped = False
         self._turn = 0  # rotates the subscription that goes first
+        if metadata is not None:
+            metadata.on_change.subscribe(self._metadata_changed)
 
     def state_of(self, store: str, plugin: str) -> Any:
         """Implement the function `state_of`."""
@@ -131,13 +138,23 @@ class StorePlugins:
         attached = self._stores[store.name] = _AttachedStore(feed, store.created, {})
         for name, factory in self._factories.items():
             calls, before = self._calls[name], feed.subscriptions
-            attachment = attached.plugins[name] = _Attachment(calls, StoreView(feed, calls))
+            attachment = attached.plugins[name] = _Attachment(
+                calls, StoreView(feed, calls, MetadataView(self._metadata, store.name, name))
+            )
             succeeded, attachment.state = calls.attempt(factory, "attach", attachment.view)
             if not succeeded:
                 attachment.has_failed = True
                 for subscription in set(feed.subscriptions) - set(before):
                     subscription.cancel()
+            elif attachment.view.metadata.entries:
+                _report_metadata(attachment)
         return attached
+
+    def _metadata_changed(self, store: str, plugin: str) -> None:
+        known = self._stores.get(store)
+        # A plug-in that is attached now gets its entries with that.
+        if plugin in self._factories and self._attached(store) is known and known is not None:
+            _report_metadata(known.plugins[plugin])
 
     def _detach(self, name: str) -> None:
         feed = self._stores.pop(name).feed
@@ -172,6 +189,11 @@ class StorePlugins:
             _account(attached)
         if busy:
             self._schedule()
+
+
+def _report_metadata(attachment: _Attachment) -> None:
+    if IMetadataObserver.providedBy(attachment.state):
+        attachment.calls.attempt(attachment.state, "metadata_changed", attachment.view.metadata.entries)
 
 
 def _account(attached: _AttachedStore) -> None:

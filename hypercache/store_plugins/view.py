@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
     from hypercache.store_plugins.calls import PluginCalls
     from hypercache.store_plugins.feed import ChangeFeed
+    from hypercache.store_plugins.metadata import MetadataView
 
 
 class StoreView:
@@ -26,7 +27,8 @@ class StoreView:
     expired key.
     """
 
-    def __init__(self, feed: ChangeFeed, calls: PluginCalls) -> None:
+    def __init__(self, feed: ChangeFeed, calls: PluginCalls, metadata: MetadataView) -> None:
+        self.metadata = metadata  # the plug-in's `IClusterMetadata` for this store
         self._feed = feed
         self._calls = calls
         self._table = feed.store.table
