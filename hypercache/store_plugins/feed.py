@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from hypercache.store.changed_keys import new_changed_keys
@@ -20,8 +21,9 @@ class ChangeFeed:
         self.store = store
         self.timer = timer
         self.subscriptions: tuple[Subscription, ...] = ()
+        self.tasks: deque[Callable[[], bool]] = deque()  # each call runs one step, and returns whether more follow
         self._keyspace = keyspace
-        self._on_work = on_work  # called when a new subscription needs its first scan
+        self._on_work = on_work  # called when a new subscription or task needs its first step
         self._recorder: Any = None
 
     @property
@@ -37,6 +39,11 @@ class ChangeFeed:
     def remove(self, subscription: Subscription) -> None:
         """Stop recording the keys of a subscription."""
         self._replace(tuple(each for each in self.subscriptions if each is not subscription))
+
+    def add_task(self, task: Callable[[], bool]) -> None:
+        """Have the host call ``task`` between commands until it returns False."""
+        self.tasks.append(task)
+        self._on_work()
 
     def distribute(self) -> None:
         """Pass the keys that the table has recorded to the subscriptions."""

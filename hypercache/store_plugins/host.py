@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 _KEYS_PER_STEP_COUNT: Final = 2000
 """A step takes `STEP_SECONDS` longer for each this many keys that wait."""
+_TASK_STEPS_COUNT: Final = 32
+"""The task steps in one time slice, so that a task that only waits does not use all of it."""
 
 
 def state_of(session: Session, name: str) -> Any:
@@ -186,9 +188,20 @@ class StorePlugins:
             if self._timer() > end:
                 break
         for attached in list(self._stores.values()):
+            self._run_tasks(attached.feed)
             _account(attached)
-        if busy:
+        if busy or any(attached.feed.tasks for attached in self._stores.values()):
             self._schedule()
+
+    def _run_tasks(self, feed: ChangeFeed) -> None:
+        """Run the tasks of `StoreView.run_in_steps` in turn, for one time slice."""
+        end = self._timer() + STEP_SECONDS
+        for _ in range(_TASK_STEPS_COUNT):
+            if not feed.tasks or self._timer() > end:
+                break
+            task = feed.tasks.popleft()
+            if task():
+                feed.tasks.append(task)
 
 
 def _report_metadata(attachment: _Attachment) -> None:

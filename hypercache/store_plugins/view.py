@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from zope.interface.verify import verifyObject
@@ -13,7 +14,7 @@ from hypercache.values import type_name_of, type_of
 from hypercache.values.blobs import Blob
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from hypercache.store_plugins.calls import PluginCalls
     from hypercache.store_plugins.feed import ChangeFeed
@@ -60,6 +61,14 @@ class StoreView:
         subscription = Subscription(self._feed, given, observer, self._calls)
         self._feed.add(subscription)
         return subscription
+
+    def run_in_steps(self, steps: Iterator[None]) -> None:
+        """Run a generator between commands, for long work such as freeing a large index. Clients are served at its yields.
+
+        It ends if it raises an exception, which is logged, or if the store is dropped.
+        """
+        task = SimpleNamespace(run_in_steps=lambda: next(steps, True) is None)
+        self._feed.add_task(lambda: bool(self._calls.attempt(task, "run_in_steps")[1]))
 
     def type_of(self, key: bytes) -> str | None:
         """Return the key's type, as TYPE does."""

@@ -64,3 +64,17 @@ def test_missing_state_is_an_error_reply():
         state_of(EngineClient().session, "mirror")
     with pytest.raises(CommandError, match="'other' is not loaded"):
         PluginNode().state("other")
+
+
+def test_tasks_run_in_steps_and_a_failing_one_ends_alone():
+    node = PluginNode(mirror=MirrorFactory(b"a:"))
+    done: list[int] = []
+    node.state().store.run_in_steps(done.append(1 // 0) for _ in range(5))
+    node.state().store.run_in_steps(done.append(number) for number in range(100))
+    with capturedLogs() as logs:
+        node.wait(1)
+    assert [formatEvent(each) for each in logs] == ["run_in_steps of the plug-in mirror failed"]
+    assert 0 < len(done) < 100
+    for _ in range(10):
+        node.wait(1)
+    assert done == list(range(100))
