@@ -17,8 +17,11 @@
     │   ├── DeadlineError           the request timed out
     │   ├── BusyError               a queue limit was reached
     │   ├── UnreachableError        no server is available; nothing was done
+    │   │   └── NotConnectedError       a custom link has no connection; also a LinkLostError
     │   ├── ConflictError           a key that a transaction read has changed; nothing was done
     │   └── RefusedError            the peer responded with an error
+    │       ├── HandlerError            its handler raised this error for the caller
+    │       └── InternalError           its handler raised another exception
     ├── RaftError               a Raft operation failed
     │   ├── NotLeaderError          this node is not the leader
     │   ├── ConfigurationChangeError   a membership change is invalid, or another is in progress
@@ -115,6 +118,10 @@ class UnreachableError(RequestError):
     """No server is reachable or ready. Nothing was done, and the request may be retried."""
 
 
+class NotConnectedError(LinkLostError, UnreachableError):
+    """A link did not reconnect in time, or was closed meanwhile. The request was not sent."""
+
+
 class ConflictError(RequestError):
     """A key that a transaction read has changed. Nothing was done, and the transaction may be retried from the start."""
 
@@ -132,6 +139,23 @@ class RefusedError(RequestError):
         super().__init__(f"the peer refused with 0x{code:04x}: {text}")
         self.code = code
         self.retry_after = retry_after
+
+
+class HandlerError(RefusedError):
+    """Raised by the handler of a custom message, and then by the caller's request.
+
+    The caller gets the same subclass if the request's class lists it in ``ERRORS``, with the text but no other attributes.
+    """
+
+    code = 0x010A
+    retry_after = None
+
+    def __init__(self, text: str = "") -> None:
+        RequestError.__init__(self, text)
+
+
+class InternalError(RefusedError):
+    """The peer's handler raised an unexpected exception. The text has only a reference to the traceback in the peer's log."""
 
 
 class RaftError(HyperCacheError):

@@ -179,6 +179,10 @@ TRANSFER_MAX_BYTES: Final = 1024 * MIB + 64 * KIB
 TRANSFER_PART_BYTES: Final = 256 * KIB
 TRANSFERS_MAX_COUNT: Final = 4
 TRANSFERS_HELD_MAX_BYTES: Final = 2 * TRANSFER_MAX_BYTES
+# Fragmented messages of applications and plug-ins that wait to be sent on one link. A single one may be larger.
+CUSTOM_TRANSFERS_QUEUED_MAX_BYTES: Final = 1024 * MIB
+# The text of a HandlerError is cut to this length, which fits into the smallest frame.
+HANDLER_ERROR_MAX_BYTES: Final = 900
 COMPRESSION_RATIO_MAX: Final = 1000
 COMPRESSION_WINDOW_MAX_BYTES: Final = 8 * MIB
 INFLATED_BATCH_BYTES: Final = 1 * MIB
@@ -265,6 +269,8 @@ REPLICATION_RETRY_FIRST_MS: Final = 200
 REPLICATION_RETRY_MAX_MS: Final = 5000
 RECONNECT_FIRST_SECONDS: Final = 0.1
 RECONNECT_MAX_SECONDS: Final = 5.0
+# Messages that wait while `hypercache.connect`'s link reconnects. The last one may exceed it.
+RECONNECT_QUEUE_MAX_BYTES: Final = 64 * MIB
 CLOCK_SKEW_MAX_SECONDS: Final = 60.0
 MAX_NODES_COUNT: Final = 1024
 VNODES_COUNT: Final = 128

@@ -5,13 +5,17 @@ from __future__ import annotations
 import random
 import secrets
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet.defer import Deferred, ensureDeferred
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
 
 from hypercache.cluster.links.dialer import Dialer
+from hypercache.cluster.links.reconnecting_link import Connector, ReconnectingLink
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError
+from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.net.addresses import format_address
 from hypercache.net.auth.providers import provider_named
 from hypercache.net.endpoints import make_endpoint
@@ -23,12 +27,13 @@ from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handshake import supports_our_version
 from hypercache.net.reactor.interfaces import installed_reactor
 from hypercache.net.tls.port import port_tls
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import link_settings
-from hypercache.wire import Capability, Message, NodeType
+from hypercache.wire import Capability, Message, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
-from hypercache.wire.messages import NONCE_BYTES, SCHEMA, Hello, HelloReply
+from hypercache.wire.messages import NONCE_BYTES, SCHEMA, Heartbeat, HeartbeatResponse, Hello, HelloReply
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -66,7 +71,7 @@ class Listening:
 
     async def _stop(self) -> None:
         self._context.peers.accepting = False
-        await self._port.stopListening()
+        await maybeDeferred(self._port.stopListening)
         for link in self.links:
             lost = link.when_lost()
             link.retire("the service stops")
@@ -87,7 +92,8 @@ def listen(
         address: a port, HOST:PORT or an endpoint string, as in ``cluster.listen``.
         messages: the request and response classes. Types 0x80 to 0xEF are available.
         handlers: a function per request class. It is called with the `hypercache.net.peers.context.PeerContext` and the
-            message, and returns the response, a Deferred or coroutine of the response, or None.
+            message, and returns the response, a Deferred or coroutine of the response, or None. A `hypercache.errors.HandlerError`
+            that it raises reaches the caller.
         settings: link settings by name: ``cluster.*``, ``cluster_tls.*``, ``security.*`` and ``compression.*``. A certificate
             that names a node also requires ``node.id``.
         reactor: the reactor to use; None for the installed one.
@@ -119,7 +125,10 @@ def connect(
     handlers: Mapping[type[Message], Handle] | None = None,
     settings: Mapping[str, Any] | None = None,
     reactor: IReactor | None = None,
-) -> Deferred[PeerLink]:
+    *,
+    wait: float = 0,
+    reconnect: bool = True,
+) -> Deferred[ReconnectingLink]:
     """Open a link to a listening program.
 
     Args:
@@ -128,19 +137,32 @@ def connect(
         handlers: as for `listen`, for requests from the peer.
         settings: as for `listen`. Both sides need the same keys.
         reactor: the reactor to use; None for the installed one.
+        wait: the seconds for which the first connection is retried.
+        reconnect: whether to replace a lost connection. If False, the loss closes the link.
 
     Returns:
         A Deferred of the link. ``request`` sends a message and returns a Deferred of the response, ``send`` is one-way,
-        ``open_stream`` and ``send_on`` transfer data without blocking other messages, ``when_lost`` fires when the link closes,
-        and ``retire`` closes it gracefully. On failure the Deferred has a `hypercache.errors.HyperCacheError` with the reason.
+        ``open_stream`` and ``send_on`` transfer data without blocking other messages, and ``retire`` closes the link gracefully.
+        If there is no first connection, the Deferred fails with a `hypercache.errors.HyperCacheError` or with the error of
+        Twisted's endpoint.
     """
-    return ensureDeferred(_connect(address, _LinkContext(messages, handlers or {}, settings or {}, reactor)))
+
+    def with_program_link(handle: Handle) -> Handle:
+        def handle_message(context: PeerContext, message: Message) -> Any:
+            # The handler sees the object that `connect` returned, so that it can tell the program's links apart.
+            return handle(replace(context, link=connector.owner() or context.link), message)
+
+        return handle_message
+
+    handlers = {cls: with_program_link(handle) for cls, handle in (handlers or {}).items()}
+    context = _LinkContext(messages, handlers, settings or {}, reactor)
+    dialer = context.dialer()
+    connector = Connector(partial(_open, address, context, dialer), dialer, context.settings.cluster, reconnects=reconnect)
+    link = ReconnectingLink(connector)
+    return ensureDeferred(connector.start(wait)).addCallback(lambda _: link)
 
 
-async def _connect(address: str, context: _LinkContext) -> PeerLink:
-    secure = None if context.tls is None else context.tls.client
-    timeout = context.settings.cluster.connect_timeout
-    dialer = Dialer(context.peers, context.reactor, context.rng, connect_timeout=timeout, secure=secure)
+async def _open(address: str, context: _LinkContext, dialer: Dialer) -> PeerLink:
     context.start()
     try:
         link = await dialer.open(address, 0, base_peer=False)
@@ -178,12 +200,26 @@ class _LinkContext:
         self._schema = SCHEMA.extended(messages)
         self.provider: Any = provider_named(self.settings, self._node_id, time.time, ())
         self.tls = port_tls(self.settings.cluster_tls, "cluster_tls", clock=self.reactor, dials=True)
+        handlers = {Heartbeat: lambda _, heartbeat: HeartbeatResponse(heartbeat.timestamp, Status.SUCCESS), **handlers}
         router = Router(self._schema, [FunctionHandler(cls.TYPE, handle) for cls, handle in handlers.items()])
         layers = built_in_layers(self.settings, schema=self._schema, count_limited=lambda _: None)
         metrics = MessageMetrics(self._schema)
         self.peers = PeerFactory(router, metrics, link_settings(self.settings.cluster), clock=self.reactor, layers=layers)
         self.peers.terms = self
+        self.peers.non_member_message_bytes = min(self.settings.cluster.max_frame, TRANSFER_MAX_BYTES)
         self.port_factory = self.peers if self.tls is None else self.tls.server(self.peers)
+
+    def dialer(self) -> Dialer:
+        cluster = self.settings.cluster
+        return Dialer(
+            self.peers,
+            self.reactor,
+            self.rng,
+            first_seconds=cluster.reconnect_first,
+            max_seconds=cluster.reconnect_max,
+            connect_timeout=cluster.connect_timeout,
+            secure=None if self.tls is None else self.tls.client,
+        )
 
     def start(self) -> None:
         if self.tls is not None:
@@ -204,7 +240,7 @@ class _LinkContext:
             boot=1,
             cluster_id=self.settings.cluster.id,
             node_type=NodeType.CACHE,
-            clock=int(self.wall() * 1000) << 16,
+            clock=int(self.wall() * 1000) << 16 | FEATURE_LEVEL << 8,
             nonce=secrets.token_bytes(NONCE_BYTES),
             max_frame=self.settings.cluster.max_frame,
             schema_hash=self._schema.hash(),
@@ -219,10 +255,12 @@ class _LinkContext:
         if not supports_our_version(greeting):
             return f"it speaks versions {greeting.lowest_version} to {greeting.highest_version}, not {HIGHEST_VERSION}"
         link.node_id = greeting.node_id
+        link.max_message = min(greeting.max_frame, self.peers.non_member_message_bytes) if greeting.accepts_custom_fragments else 0
+        link.reads_when_backlogged = link.dialled
         return None
 
     def renew(self, link: PeerLink) -> None:
-        """Do nothing: the application reconnects when the credentials expire."""
+        """Do nothing: the link closes gracefully when the credentials expire, and the dialling side reconnects."""
 
     def settle(self, link: PeerLink) -> str | None:
         """Accept every link, including duplicates."""

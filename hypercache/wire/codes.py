@@ -25,6 +25,8 @@ class ErrorCode(IntEnum):
     """In a NodeJoinResponse: another process runs as the same node and takes precedence (consistency.md, rule 14)."""
     RELEASE_TOO_OLD = 0x0109
     """In response to a NodeJoinRequest: the node is below the cluster's feature level."""
+    HANDLER_ERROR = 0x010A
+    """The handler of a custom message raised `hypercache.errors.HandlerError`. The text is ``ClassName: text``."""
 
 
 class Status(IntEnum):

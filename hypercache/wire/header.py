@@ -22,6 +22,9 @@ LONG_TYPES: Final = frozenset(
 )
 """Message types that may fill a frame, or exceed one as fragments."""
 
+CUSTOM_TYPES: Final = range(0x80, 0xF0)
+"""Message types of plug-ins and applications."""
+
 
 def frame(version: int, message_type: int, payload: bytes) -> bytes:
     """Return a complete frame."""

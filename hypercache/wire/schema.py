@@ -40,6 +40,7 @@ class Message(msgspec.Struct, frozen=True):
         PARTS: the declaration, in wire order.
         ANSWER: the type byte of its response; -1 for none.
         IDEMPOTENT: whether it is safe to resend if no response arrives.
+        ERRORS: the subclasses of `hypercache.errors.HandlerError` that the caller of this request can tell apart.
         LAYOUT: the compiled core's layout, which decodes runs of frames of this type, or None.
     """
 
@@ -47,6 +48,7 @@ class Message(msgspec.Struct, frozen=True):
     PARTS: ClassVar[tuple[kinds.Part, ...]] = ()
     ANSWER: ClassVar[int] = -1
     IDEMPOTENT: ClassVar[bool] = False
+    ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
     LAYOUT: ClassVar[Any] = None
 
     def encode_payload(self) -> bytes:

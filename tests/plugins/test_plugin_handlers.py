@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 import pytest
+import pytest_twisted
 from twisted.logger import ILogObserver, globalLogPublisher
 from zope.interface import implementer
 
+from hypercache import Node, connect
 from hypercache.config import PluginSettings, Settings
-from hypercache.errors import PluginError
+from hypercache.errors import HandlerError, InternalError, PluginError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.schema_handler import SchemaHandler
@@ -148,3 +150,34 @@ def test_answer_types_include_plugin_messages() -> None:
     assert 0x91 in SCHEMA.extended((Ping, Pong)).answer_types
     assert 0x91 not in SCHEMA.answer_types
     assert 0x33 in SCHEMA.answer_types
+
+
+@pytest_twisted.ensureDeferred
+async def test_node_passes_a_handler_error_to_the_caller_and_hides_other_exceptions(plugin_module, tmp_path) -> None:
+    plugin_module(
+        "refusing",
+        """
+        from hypercache.errors import HandlerError
+        from tests.plugins.test_plugin_handlers import Factory, PingHandler
+
+        class Refusing(PingHandler):
+            async def handle(self, context, message):
+                raise HandlerError("not today") if message.x else OSError("secret")
+
+        @implementer(IPlugin, IMessageHandlerFactory)
+        class RefusingFactory(Factory):
+            pass
+
+        refusing = RefusingFactory("refusing", lambda services: [Refusing()])
+        """,
+    )
+    node = Node({"node.data_dir": tmp_path / "data", "plugins.strict": True})
+    await node.start()
+    try:
+        link = await connect(node.address, [Ping, Pong], reconnect=False)
+        with pytest.raises(HandlerError, match=r"^not today$"):
+            await link.request(Ping(1))
+        with pytest.raises(InternalError, match=r"internal error, reference \w+$"):
+            await link.request(Ping(0))
+    finally:
+        await node.stop()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import socket
 import time
 from typing import ClassVar
@@ -13,7 +14,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache import Message, connect, listen
-from hypercache.errors import AuthenticationError, ConfigurationError, HyperCacheError, LinkLostError, RefusedError
+from hypercache.errors import (
+    AuthenticationError,
+    ConfigurationError,
+    HandlerError,
+    HyperCacheError,
+    InternalError,
+    LinkLostError,
+    RefusedError,
+)
 from hypercache.net.auth.keyfile import add_key
 from hypercache.net.layers.signing import SigningLayer
 from hypercache.net.streams.stream import FINISHED
@@ -22,9 +31,23 @@ from tests.certificates import TestAuthority
 from tests.net.auth.handshakes import CLUSTER, key
 
 
+class OutOfRangeError(HandlerError):
+    def __init__(self, value, limit):
+        super().__init__(f"{value} is above {limit}")
+
+
+class FarOutOfRangeError(OutOfRangeError):
+    pass
+
+
+class UndeclaredError(HandlerError):
+    pass
+
+
 class Add(Message, frozen=True):
     TYPE: ClassVar[int] = 0x90
     ANSWER: ClassVar[int] = 0x91
+    ERRORS: ClassVar[tuple[type[Exception], ...]] = (OutOfRangeError,)
     PARTS: ClassVar[tuple[Part, ...]] = (u16("one"), u16("other"))
     one: int
     other: int
@@ -43,6 +66,13 @@ def add(context, message):
 async def add_later(context, message):
     await deferLater(reactor, 0.01)
     return add(context, message)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _collect_links():
+    """Links that a test has left to the garbage collector would reconnect to the ports of later tests."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture
@@ -88,6 +118,35 @@ async def test_handler_exception_is_a_refusal_and_the_link_stays_up(serve):
     with pytest.raises(RefusedError):
         await link.request(Add(0, 1))
     assert await link.request(Add(1, 1)) == Sum(b"2")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("raised", "cls", "text"),
+    [
+        (OutOfRangeError(3, 2), OutOfRangeError, "3 is above 2"),
+        (FarOutOfRangeError(9, 2), OutOfRangeError, "9 is above 2"),
+        (UndeclaredError("a: b"), HandlerError, "a: b"),
+        (HandlerError("x" + "é" * 70_000), HandlerError, "xé{442}"),
+        (KeyError("secret"), InternalError, "the peer refused with 0x0007: internal error, reference [0-9a-f]{8}"),
+    ],
+)
+@pytest_twisted.ensureDeferred
+async def test_caller_gets_the_declared_class_and_never_the_text_of_an_unexpected_exception(serve, is_async, raised, cls, text):
+    def refuse(context, message):
+        raise raised
+
+    async def refuse_later(context, message):
+        await deferLater(reactor, 0)
+        raise raised
+
+    port = await serve(refuse_later if is_async else refuse)
+    link = await connect(port.address, [Add, Sum], settings={"cluster.max_frame": 1024})
+    with pytest.raises(RefusedError, match=f"^{text}$") as caught:
+        await link.request(Add(0, 1))
+    assert type(caught.value) is cls
+    assert caught.value.code == (7 if cls is InternalError else 0x010A)
+    link.lose("done")
 
 
 @pytest_twisted.ensureDeferred

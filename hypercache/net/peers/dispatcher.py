@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred
 
-from hypercache.errors import BusyError, DeadlineError, LinkLostError, MalformedMessageError, SignatureError, WireError
+from hypercache.errors import (
+    BusyError,
+    DeadlineError,
+    LinkLostError,
+    MalformedMessageError,
+    MessageTooLargeError,
+    RefusedError,
+    SignatureError,
+    WireError,
+)
 from hypercache.net.peers.handshake import HANDSHAKE_TYPES, HelloUnsupportedError
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.protocol_errors import FRAME_ERRORS, FrameError, unknown_type
@@ -353,7 +362,7 @@ class Dispatcher:
     def _fragment_received(self, event: events.PartArrived) -> None:
         """Buffer a fragment, and dispatch the message when its last fragment arrives."""
         link, extension = self._link, event.extension
-        if link.state is not LinkState.CONNECTED:
+        if link.state is not LinkState.CONNECTED and not (link.state is LinkState.CLOSING and link.shutdown.begun):
             return
         if extension.stream:
             stream = link.streams.arrived(extension.stream, event.size)
@@ -369,6 +378,13 @@ class Dispatcher:
                 link.exchanges.refuse(extension.exchange, DeadlineError(str(error)))
             else:
                 self.responder.refuse(FrameError(event.type, ErrorCode.RATE_LIMITED, str(error)), extension)
+        except MessageTooLargeError as error:
+            if extension.reply and extension.exchange is not None:
+                link.exchanges.refuse(extension.exchange, RefusedError(error.code, str(error)))
+            else:
+                self.responder.refuse(
+                    FrameError(event.type, error.code, str(error), self._factory.non_member_message_bytes), extension
+                )
         except MalformedMessageError as error:
             self._factory.metrics.links_broken += 1
             self.responder.refuse(FrameError(event.type, error.code, f"malformed message: {error}"), extension)

@@ -81,6 +81,7 @@ class PeerFactory(Factory):
         tracer: handles traced requests; None disables tracing.
         numbers: allocates request numbers for all links.
         parts: the reassembly budget for fragmented messages, shared by all links.
+        non_member_message_bytes: the largest fragmented message that a non-member may send; 0 if it may not fragment.
         reports: rate-limited log for errors that any peer can trigger.
         links: the open links, oldest first.
         before_responses: called when a read has been fully dispatched, before its responses are written.
@@ -118,6 +119,7 @@ class PeerFactory(Factory):
         self.tracer = tracer
         self.numbers = RequestNumbers()
         self.parts = ReassemblyBudget()
+        self.non_member_message_bytes = 0
         self.reports = LogLimiter(_log, clock, "peer errors")
         self.links: dict[PeerLink, None] = {}
         self.before_responses = before_responses or _nothing

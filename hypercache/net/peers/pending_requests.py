@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
 from hypercache.net.histogram import Latency
+from hypercache.net.peers.handler_errors import exception_for
 from hypercache.wire import Message
 from hypercache.wire.messages import GenericError
 
@@ -260,14 +261,17 @@ class PendingRequests:
                 _deliver(batch.sink, number, error)
 
 
-def sink_of(deferred: Deferred[Any]) -> Sink:
-    """Return a callback that fires a Deferred with the response or the RequestError. GenericError becomes RefusedError."""
+def sink_of(deferred: Deferred[Any], errors: tuple[type[Exception], ...] = ()) -> Sink:
+    """Return a callback that fires a Deferred with the response or the RequestError.
+
+    GenericError becomes RefusedError or a subclass, such as one of the request's ``errors``.
+    """
 
     def sink(number: int, received: Message | RequestError) -> None:
         if isinstance(received, RequestError):
             deferred.errback(received)
         elif isinstance(received, GenericError):
-            deferred.errback(RefusedError(received.error_code, received.message))
+            deferred.errback(exception_for(received, errors))
         else:
             deferred.callback(received)
 

@@ -88,6 +88,7 @@ class PeerLink(SendingLink):
         reassembler: reassembles fragmented messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
         reading: the socket is being read. False while back pressure pauses reading.
+        reads_when_backlogged: a send backlog does not pause reading. If it did so on both sides, neither would ever read again.
         ended: received frames are no longer handled.
         ending: why the link is closing; empty until then.
     """
@@ -118,6 +119,7 @@ class PeerLink(SendingLink):
         self._deadline = inf
         self._first_read = True
         self.reading = True
+        self.reads_when_backlogged = False
         self._pauses = 0
         self._partial_frame = PartialFrame(factory.budget, factory.settings.frame_timeout)
         self._lost_waiters: list[Deferred[None]] = []
@@ -474,7 +476,8 @@ class PeerLink(SendingLink):
         if not self.connected_now or self.ended:
             return
         limit = PENDING_ANSWERS_MAX_COUNT if self.reading else PENDING_ANSWERS_MAX_COUNT // 2
-        should_read = not self._pauses and self._dispatcher.pending < limit and not self.outgoing.is_backlogged
+        is_backlogged = self.outgoing.is_backlogged and not self.reads_when_backlogged
+        should_read = not self._pauses and self._dispatcher.pending < limit and not is_backlogged
         if should_read != self.reading:
             self.reading = should_read
             if should_read:

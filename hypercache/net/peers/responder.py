@@ -18,6 +18,7 @@ from hypercache.errors import MessageTooLargeError, RequestError
 from hypercache.net.peers.response_order import ResponseOrder, ResponseSlot
 from hypercache.wire import ErrorCode, Extension, More
 from hypercache.wire.extension import PLAIN_HEAD, REPLY_HEAD_BYTES, encode_extension, reply_head
+from hypercache.wire.header import CUSTOM_TYPES
 from hypercache.wire.messages import GenericError, KeepAlive
 from hypercache.wire.parts import Pieces
 from hypercache.wire.tracing import label
@@ -110,8 +111,11 @@ class Responder:
                 link.check_size(answer.TYPE, len(payload) + REPLY_HEAD_BYTES)
                 link.put_frame(answer.TYPE, Pieces(head, payload))
             except MessageTooLargeError:
-                text = f"the answer of {len(payload)} bytes exceeds the frame limit of this link"
-                answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, link.longest[answer.TYPE], text)
+                limit = link.carries(answer.TYPE)
+                text = f"the response of {len(payload)} bytes exceeds the limit of {limit} bytes of this link"
+                if message_type in CUSTOM_TYPES:
+                    self._factory.reports.warn("cannot respond to {address}: {reason}", address=link.address, reason=text)
+                answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, limit, text)
             except RequestError:
                 answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much data is in flight to send such a large response")
             else:

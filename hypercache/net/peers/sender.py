@@ -46,6 +46,7 @@ class SendingLink(Protocol):
         connected_now: whether the connection is open.
         outgoing: the write queue.
         longest: the maximum payload of one frame in bytes, indexed by message type.
+        max_message: the maximum payload of a fragmented message to the peer, in bytes; 0 if it accepts no fragments.
         exchanges: the requests that await a response.
         streams: the multiplexer for bulk transfers.
         departures: fragments and sends messages that exceed one frame.
@@ -67,6 +68,7 @@ class SendingLink(Protocol):
         self.address = "?"
         self.connected_now = False
         self.longest: tuple[int, ...] = length_limits(factory.settings.max_frame)
+        self.max_message = TRANSFER_MAX_BYTES
         self.exchanges = PendingRequests()
         self.streams = Streams(
             dialled=dialled,
@@ -94,6 +96,7 @@ class SendingLink(Protocol):
 
         Raises:
             MessageTooLargeError: the message exceeds the peer's limit.
+            BusyError: too many large messages are waiting to be sent.
         """
         if self.extended:
             body = message.encode_body()
@@ -109,7 +112,7 @@ class SendingLink(Protocol):
     def carries(self, message_type: int) -> int:
         """Return the maximum payload size for a type in bytes, with fragmentation if the peer supports streams."""
         if message_type in LONG_TYPES and self.extended and self.capabilities & Capability.MULTIPLEXING:
-            return TRANSFER_MAX_BYTES
+            return max(self.max_message, self.longest[message_type])
         return self.longest[message_type]
 
     def check_size(self, message_type: int, size: int) -> None:
@@ -143,7 +146,7 @@ class SendingLink(Protocol):
         """
         response: Deferred[Any] = Deferred()
         try:
-            self.ask(message, sink_of(response), timeout=timeout, extension=extension)
+            self.ask(message, sink_of(response, message.ERRORS), timeout=timeout, extension=extension)
         except (RequestError, MessageTooLargeError) as error:
             return fail(error)
         return response
@@ -318,7 +321,7 @@ class SendingLink(Protocol):
         """Queue a version 0x02 payload, fragmented if it exceeds one frame. The caller updates the metrics.
 
         Raises:
-            BusyError: no stream is available for the fragments.
+            BusyError: no stream is available for the fragments, or too many large messages are waiting.
         """
         if not self.connected_now:
             return

@@ -17,12 +17,13 @@ _REASON_MAX_CHARACTERS = 63
 class GracefulShutdown:
     """The graceful shutdown of one link. It is limited to `LINK_LINGER_SECONDS`, the timeout of the CLOSING state."""
 
-    __slots__ = ("_link", "_received", "_sent")
+    __slots__ = ("_delayed", "_link", "_received", "_sent")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._sent = False
         self._received = False
+        self._delayed: Goodbye | None = None  # waits for the peer to confirm fragmented messages
 
     @property
     def begun(self) -> bool:
@@ -53,11 +54,21 @@ class GracefulShutdown:
     def check(self) -> None:
         """Close the link once both sides have sent Goodbye and no request, response or stream is pending."""
         link = self._link
+        if self._delayed is not None:
+            if link.departures.open_streams:
+                return
+            goodbye, self._delayed = self._delayed, None
+            link.send(goodbye)
         if self._sent and self._received and not (len(link.exchanges) or len(link.streams) or link.responses_pending):
             link.lose(link.ending)
 
     def _send_goodbye(self, code: int, reason: str) -> None:
         self._sent = True
-        self._link.send(Goodbye(code, reason[:_REASON_MAX_CHARACTERS]))
+        goodbye = Goodbye(code, reason[:_REASON_MAX_CHARACTERS])
+        if self._link.departures.open_streams and not self._link.member:
+            # Goodbye would overtake the first fragment, and the peer would close the link. Members repeat what was lost.
+            self._delayed = goodbye
+        else:
+            self._link.send(goodbye)
         self._link.machine.close()
         self.check()

@@ -13,8 +13,9 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from hypercache.errors import BusyError, MalformedMessageError
+from hypercache.errors import BusyError, MalformedMessageError, MessageTooLargeError
 from hypercache.limits import (
+    CUSTOM_TRANSFERS_QUEUED_MAX_BYTES,
     FRAME_TIMEOUT_SECONDS_PER_MIB,
     MIB,
     TRANSFER_PART_BYTES,
@@ -25,7 +26,7 @@ from hypercache.net.streams.stream import FINISHED, LOST
 from hypercache.wire import ErrorCode
 from hypercache.wire.events import Extended
 from hypercache.wire.extension import exchange_of, reply_exchange_of, reply_head
-from hypercache.wire.header import LONG_TYPES
+from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES
 from hypercache.wire.messages import GenericError
 from hypercache.wire.parts import PART_HEAD_MAX_BYTES, Assembly, Payload, Pieces, cut
 
@@ -52,12 +53,13 @@ class Fragmenter:
 
     Attributes:
         waiting_bytes: the size of the messages that are not completely sent.
+        open_streams: the streams with fragments whose end the peer has not confirmed.
     """
 
-    __slots__ = ("_fragments", "_link", "_number", "_queue", "_stream", "waiting_bytes")
+    __slots__ = ("_fragments", "_link", "_number", "_queue", "_stream", "open_streams", "waiting_bytes")
 
     def __init__(self, link: SendingLink) -> None:
-        self.waiting_bytes = 0
+        self.waiting_bytes = self.open_streams = 0
         self._link = link
         self._queue: deque[tuple[int, Pieces]] = deque()
         # The unsent fragments of the first queued message.
@@ -69,11 +71,14 @@ class Fragmenter:
         """Queue a payload that exceeds one frame. The payload includes its extension.
 
         Raises:
-            BusyError: no stream is available.
+            BusyError: no stream is available, or the queue has no room for a custom message.
             LinkLostError: the link is lost.
         """
+        if message_type in CUSTOM_TYPES and self._queue and self.waiting_bytes + len(payload) > CUSTOM_TRANSFERS_QUEUED_MAX_BYTES:
+            raise BusyError(f"{self.waiting_bytes} bytes of large messages to {self._link.address} are not sent yet")
         if self._stream is None:
             stream = self._stream = self._link.streams.open()
+            self.open_streams += 1
             stream.on_end = lambda code: self._on_stream_end(stream, code)
             stream.register_producer(self)
         self._queue.append((message_type, payload if isinstance(payload, Pieces) else Pieces(payload)))
@@ -111,6 +116,7 @@ class Fragmenter:
 
     def _on_stream_end(self, stream: Stream, code: int) -> None:
         """Fail all queued messages, because the peer has reset the stream."""
+        self.open_streams -= 1
         if stream is not self._stream:
             return
         self._stream = None
@@ -173,6 +179,7 @@ class Reassembler:
         Raises:
             MalformedMessageError: the fragment is not valid here.
             BusyError: the message exceeds the budget. The caller must notify the peer.
+            MessageTooLargeError: the message exceeds the limit for non-members. The caller must notify the peer.
         """
         extension = event.extension
         more = extension.more
@@ -190,6 +197,9 @@ class Reassembler:
             self._link.exchanges.prolong(assembly.extension.exchange, deadline)
         if body is not None:
             self._drop(stream_id)
+        if refused and self._is_too_large(assembly):
+            limit = self._link.factory.non_member_message_bytes
+            raise MessageTooLargeError(f"a message of {assembly.total} bytes exceeds the limit of {limit} bytes of its receiver")
         if refused:
             raise BusyError("too many fragmented messages are in progress")
         if body is None or not assembly.wanted:
@@ -200,11 +210,11 @@ class Reassembler:
         return Extended(message, assembly.extension, assembly.total)
 
     def _begin(self, event: PartArrived) -> bool:
-        """Start reassembling a message. Return whether it fits in the budget."""
+        """Start reassembling a message. Return whether it is within the size limit and the budget."""
         stream_id = event.extension.stream
         # An incomplete earlier message on this stream was abandoned.
         self._drop(stream_id)
-        if event.type not in LONG_TYPES or not self._link.member:
+        if event.type not in LONG_TYPES or not (self._link.member or self._link.factory.non_member_message_bytes):
             raise MalformedMessageError("only members may send fragments, and only for large message types")
         assembly = Assembly(event.type, event.extension)
         link = self._link
@@ -213,11 +223,15 @@ class Reassembler:
             self._forget_ended()
         now = link.factory.clock.seconds()
         self._assemblies[stream_id] = assembly, now + link.factory.settings.frame_timeout + transfer_seconds(assembly.total)
-        if len(self._assemblies) > TRANSFERS_MAX_COUNT or (budget.held and budget.held + assembly.total > budget.limit):
+        is_over_budget = budget.held and budget.held + assembly.total > budget.limit
+        if len(self._assemblies) > TRANSFERS_MAX_COUNT or is_over_budget or self._is_too_large(assembly):
             assembly.wanted = False
         else:
             budget.held += assembly.total
         return assembly.wanted
+
+    def _is_too_large(self, assembly: Assembly) -> bool:
+        return not self._link.member and assembly.total > self._link.factory.non_member_message_bytes
 
     def check_time(self, now: float) -> None:
         """Drop the messages whose reassembly has timed out."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from hypercache.limits import SIGNATURE_BYTES
+from hypercache.wire.codes import Capability
 from hypercache.wire.kinds import fixed, length, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
@@ -21,6 +22,7 @@ class KeepAlive(Message, frozen=True, gc=False):
 
 
 _LARGE_UNITS_LEVEL: Final = 4
+_CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -61,6 +63,11 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_large_units(self) -> bool:
         """Whether the node accepts replication units of any size, also as a storage node. ``clock`` carries its feature level."""
         return self.clock >> 8 & 0xFF >= _LARGE_UNITS_LEVEL
+
+    @property
+    def accepts_custom_fragments(self) -> bool:
+        """Whether the peer is an application that accepts fragments, up to its ``max_frame`` per message. Nodes have STAMPS."""
+        return self.clock >> 8 & 0xFF >= _CUSTOM_FRAGMENTS_LEVEL and not self.capabilities & Capability.STAMPS
 
 
 class Hello(_Greeting, frozen=True, gc=False):
