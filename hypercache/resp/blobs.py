@@ -39,7 +39,7 @@ def blob_changed(session: Session, key: bytes, blob: Blob, event: str = "") -> N
     """Store a new or modified blob and keep the key's TTL. ``event`` is a keyspace event of class ``d``; empty for none."""
     _require_support(session)
     has_base = blob.is_new or session.store.peek(key) is blob  # type: ignore[comparison-overlap]
-    patch = blob.take_patch()
+    patch = blob.take_patch(with_splices="SPLICES" not in session.server.unsupported)
     changed(session, key, blob, "d", event, (PATCH, key, blob.type_name.encode(), patch) if has_base else None)
 
 

@@ -5,6 +5,9 @@ to store a blob or to apply a patch. The bytes are held in immutable pages, whic
 
 The encoding is a u8 length, the type name, and the bytes. A patch is a u32 count of leading bytes that it keeps, the new u32 size,
 and then any number of ranges, each with a u32 offset, a u32 length and the bytes. Integers are big-endian.
+
+A patch may start with *splices*, which are applied first, in order. Each is the u32 0xFFFFFFFF, a u32 offset, the u32 number of
+bytes that it removes, the u32 number that it inserts, and those bytes. They require feature level 4.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ _ZERO_PAGE: Final = bytes(_PAGE_BYTES)
 _PAGE_OVERHEAD_BYTES: Final = 56
 _OVERHEAD_BYTES: Final = 240
 _PAIR: Final = struct.Struct(">II")
+_SPLICE: Final = struct.Struct(">4sIII")
+_SPLICE_MARK: Final = b"\xff" * 4
 _TYPE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 
 
@@ -32,7 +37,7 @@ class Blob:
     Access outside of the array raises IndexError.
     """
 
-    __slots__ = ("_kept", "_pages", "_size", "_written", "type_name")
+    __slots__ = ("_kept", "_pages", "_size", "_splices", "_written", "type_name")
 
     def __init__(self, type_name: str, size: int = 0) -> None:
         if not _TYPE_NAME.fullmatch(type_name):
@@ -40,7 +45,8 @@ class Blob:
         self.type_name: Final = type_name
         self._pages: list[bytes] = []  # all are full, except for the last
         self._size = 0
-        # Since the last patch: the smallest size, and the length of each written range by its offset.
+        # Since the last patch: the splices; and after those, the smallest size and the length of each written range by its offset.
+        self._splices: tuple[tuple[int, int, bytes], ...] = ()
         self._kept = 0
         self._written: dict[int, int] = {}
         self.resize(size)
@@ -92,6 +98,37 @@ class Blob:
             pages[-1] = pages[-1][: size & _WITHIN_PAGE]
         self._size, self._kept = size, min(self._kept, size)
 
+    def splice(self, offset: int, length: int, data: bytes) -> None:
+        """Replace a range by data of any length. The following bytes move, but are not part of the patch."""
+        size = self._size
+        if not 0 <= offset <= offset + length <= size:
+            raise IndexError("the range is outside of the blob")
+        if length == size:
+            self._set_pages(0, bytes(data))
+            self._splices, self._kept, self._written = (), 0, {0: len(data)}
+            return
+        if length == len(data):
+            self.write(offset, data)
+            return
+        start, end = offset & ~_WITHIN_PAGE, offset + length
+        is_unmodified = self._kept == size and not self._written
+        self._set_pages(start, b"".join((self.read(start, offset - start), data, self.read(end, size - end))))
+        if is_unmodified and end < size:
+            self._splices += ((offset, length, bytes(data)),)
+            self._kept = self._size
+        else:
+            self._rewrite_from(offset)
+
+    def _set_pages(self, start: int, data: bytes) -> None:
+        """Replace everything from the start of a page on."""
+        self._pages[start >> _PAGE_BITS :] = _paged(data, 0)
+        self._size = start + len(data)
+
+    def _rewrite_from(self, offset: int) -> None:
+        """Put all bytes from an offset on into the next patch."""
+        self._kept = min(self._kept, offset)
+        self._written[offset] = self._size - offset
+
     def copy(self) -> Blob:
         """Return an independent blob. It costs one pointer per 4 KiB."""
         clone = Blob(self.type_name)
@@ -103,10 +140,16 @@ class Blob:
         """Whether the next patch describes the complete blob."""
         return not self._kept
 
-    def take_patch(self) -> bytes:
+    def take_patch(self, *, with_splices: bool = True) -> bytes:
         """Return the changes since the last patch, or since the blob was created, copied or decoded."""
-        size = self._size
-        parts = [_PAIR.pack(self._kept, size)]
+        size, parts = self._size, list[bytes]()
+        if self._splices:
+            if not with_splices:
+                self._rewrite_from(min(size, *(offset for offset, _, _ in self._splices)))
+            for offset, length, data in self._splices if with_splices and self._kept else ():
+                parts += (_SPLICE.pack(_SPLICE_MARK, offset, length, len(data)), data)
+            self._splices = ()
+        parts.append(_PAIR.pack(self._kept, size))
         for offset, length in self._written.items():
             if offset < size:
                 data = self.read(offset, min(length, size - offset))
@@ -118,8 +161,13 @@ class Blob:
 def patched(base: object, type_name: str, patch: bytes) -> Blob:
     """Apply a patch to ``base`` in place, or to a new blob if it keeps nothing. Raises MalformedMessageError if it does not fit."""
     try:
-        kept, size = _PAIR.unpack_from(patch)
-        ranges, pos = [], _PAIR.size
+        splices, pos = [], 0
+        while patch.startswith(_SPLICE_MARK, pos):
+            _, offset, length, inserted = _SPLICE.unpack_from(patch, pos)
+            pos += _SPLICE.size + inserted
+            splices.append((offset, length, patch[pos - inserted : pos]))
+        kept, size = _PAIR.unpack_from(patch, pos)
+        ranges, pos = [], pos + _PAIR.size
         while pos < len(patch):
             offset, length = _PAIR.unpack_from(patch, pos)
             pos += _PAIR.size + length
@@ -129,14 +177,31 @@ def patched(base: object, type_name: str, patch: bytes) -> Blob:
         blob = base if kept else Blob(type_name)
     except (struct.error, ValueError) as error:
         raise MalformedMessageError(f"a patch is damaged: {error}") from None
-    if type(blob) is not Blob or blob.type_name != type_name or len(blob) < kept:
+    if type(blob) is not Blob or blob.type_name != type_name or _size_after(len(blob), splices) < kept:
         raise MalformedMessageError("a patch does not fit its value")
+    for splice in splices:
+        blob.splice(*splice)
     blob.resize(kept)
     blob.resize(size)
     for offset, data in ranges:
         blob.write(offset, data)
-    blob._kept, blob._written = size, {}
+    blob._splices, blob._kept, blob._written = (), size, {}
     return blob
+
+
+def _size_after(size: int, splices: list[tuple[int, int, bytes]]) -> int:
+    """Return the size of a blob after splices, or -1 if one is outside of it."""
+    for offset, length, data in splices:
+        if offset + length > size:
+            return -1
+        size += len(data) - length
+    return size
+
+
+def _paged(data: bytes, start: int) -> list[bytes]:
+    if 0 < len(data) - start <= _PAGE_BYTES:
+        return [data[start:]]
+    return [data[pos : pos + _PAGE_BYTES] for pos in range(start, len(data), _PAGE_BYTES)]
 
 
 def _encode(blob: Blob) -> bytes:
@@ -149,7 +214,7 @@ def _decode(data: bytes) -> Blob:
     if len(data) <= start or not _TYPE_NAME.fullmatch(type_name):
         raise MalformedMessageError("a blob is empty or has no valid type name")
     blob = Blob(type_name)
-    blob._pages = [data[pos : pos + _PAGE_BYTES] for pos in range(start, len(data), _PAGE_BYTES)]
+    blob._pages = _paged(data, start)
     blob._size = blob._kept = len(data) - start
     return blob
 

@@ -12,11 +12,13 @@ from hypercache.resp.murmur import murmur64, python_murmur64
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.blobs import Blob, patched
 
+SPLICE = b"\xff" * 4
+
 
 @pytest.mark.parametrize("seed", range(5))
 def test_patches_reproduce_random_changes_and_copies_stay_unchanged(seed: int) -> None:
     rng, blob, model, replica = random.Random(seed), Blob("test"), bytearray(), None
-    for _ in range(100):
+    for _ in range(300):
         snapshot, before = blob.copy(), bytes(model)
         for _ in range(rng.randrange(4)):
             if not model or rng.random() < 0.3:
@@ -24,11 +26,20 @@ def test_patches_reproduce_random_changes_and_copies_stay_unchanged(seed: int) -
                 blob.resize(size)
                 model[:] = model[:size].ljust(size, b"\0")
             offset = rng.randrange(len(model))
+            if rng.random() < 0.5:
+                offset = rng.choice((offset, offset, offset & ~4095, len(model)))
+                length, data = min(rng.choice((0, 3, 5000, 10**6)), len(model) - offset), rng.randbytes(rng.choice((0, 3, 4097)))
+                blob.splice(offset, length, data)
+                model[offset : offset + length] = data
+                continue
             data = rng.randbytes(min(rng.choice((1, 8, 9000)), len(model) - offset))
             blob.write(offset, data)
             model[offset : offset + len(data)] = data
             assert (blob.read(offset, len(data)), blob[offset]) == (data, data[0])
-        replica = patched(replica, "test", blob.take_patch())
+        with_splices = rng.random() < 0.7
+        patch = blob.take_patch(with_splices=with_splices)
+        assert with_splices or not patch.startswith(SPLICE)
+        replica = patched(replica, "test", patch)
         assert replica.read(0, len(replica)) == blob.read(0, len(blob)) == model
         assert snapshot.read(0, len(snapshot)) == before
         if model and rng.random() < 0.2:
@@ -37,7 +48,13 @@ def test_patches_reproduce_random_changes_and_copies_stay_unchanged(seed: int) -
 
 def test_access_outside_of_the_blob_raises() -> None:
     blob = Blob("test", 10)
-    for access in (lambda: blob[10], lambda: blob[-1], lambda: blob.read(5, 6), lambda: blob.write(9, b"xx")):
+    for access in (
+        lambda: blob[10],
+        lambda: blob[-1],
+        lambda: blob.read(5, 6),
+        lambda: blob.write(9, b"xx"),
+        lambda: blob.splice(9, 2, b""),
+    ):
         with pytest.raises(IndexError):
             access()
 
@@ -46,6 +63,9 @@ def test_access_outside_of_the_blob_raises() -> None:
     ("name", "patch"),
     [
         ("test", b"x"),
+        ("test", struct.pack(">4sIIIII", SPLICE, 9, 2, 0, 8, 8)),
+        ("test", struct.pack(">4sIIIII", SPLICE, 0, 2, 0, 9, 9)),
+        ("test", struct.pack(">4sIIIII", SPLICE, 0, 2, 99, 8, 8)),
         ("test", struct.pack(">II", 11, 11)),
         ("other", struct.pack(">II", 10, 10)),
         ("test", struct.pack(">IIIIcIIc", 10, 10, 0, 1, b"x", 10, 1, b"x")),

@@ -62,6 +62,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, (NodeType.CACHE, NodeType.PROXY), level=3),
     "FILL_LEASES": Feature("fill leases", Capability.FILL_LEASES, (NodeType.CACHE,), level=3),
     "BLOBS": Feature("Bloom filters, cuckoo filters and other blobs", Capability.PLUGIN_WRITES, _DATA_ROLES, level=3),
+    "SPLICES": Feature("small patches for insertions into blobs", level=4),
     "PLUGIN_WRITES": Feature("plug-in writes in raft stores", Capability.PLUGIN_WRITES, (NodeType.CACHE,), level=3),
     "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType), level=2),
 }
