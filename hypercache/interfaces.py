@@ -388,6 +388,37 @@ class IMemoryReporter(Interface):
         """Return the approximate size of the state. This is called after each batch of changes, so keep a running total."""
 
 
+class IModuleDeclaration(Interface):
+    """Plug-in that adds an entry to MODULE LIST, HELLO and INFO. Clients look there for the features of Redis modules."""
+
+    name = Attribute("str: the module's name, of letters, digits and any of ``_.-``.")
+    version = Attribute("int: its version, as ``major * 10000 + minor * 100 + patch``.")
+
+
+class IRDBConverter(Interface):
+    """Plug-in that converts between its own values and those of a Redis module, for DUMP, RESTORE, import, export and compare.
+
+    In the RDB format, a module's value is a sequence of *items*: bytes, floats and unsigned 64-bit integers.
+    """
+
+    name = Attribute("str: the name of the module's data type, which has 9 letters, digits, ``-`` or ``_``.")
+    type_name = Attribute("str: the reply to TYPE for the plug-in's own values.")
+
+    def from_rdb(encoding, items):  # noqa: N805
+        """Return a blob or a value of a registered type. Raise ValueError, with a reason for the user, if that is impossible.
+
+        Args:
+            encoding: the module's encoding version.
+            items: a list of the items.
+        """
+
+    def to_rdb(value):  # noqa: N805
+        """Return the encoding version (0 to 1023) and the items of a value, which must not be modified.
+
+        Floats are written as doubles. After an exception, DUMP uses HyperCache's own format, and an export omits the key.
+        """
+
+
 class IReplicator(Interface):
     """Keeps the members of a cluster in sync."""
 

@@ -627,6 +627,8 @@ RAFT_VALUE_MAX_BYTES: Final = 8 * MIB
 RAFT_COMMAND_MAX_BYTES: Final = 8 * MIB
 # A blob grows by patches, so it may exceed a command. It must fit into a snapshot frame together with its key.
 RAFT_BLOB_MAX_BYTES: Final = 32 * MIB
+# The default of json.document_max.
+JSON_DOCUMENT_MAX_BYTES: Final = 16 * MIB
 RAFT_ANSWER_MAX_BYTES: Final = 16 * MIB
 RAFT_SNAPSHOT_PIECE_BYTES: Final = 256 * KIB
 RAFT_EVICTION_BATCH_COUNT: Final = 256

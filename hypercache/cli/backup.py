@@ -8,6 +8,7 @@ import click
 
 from hypercache.cli.client_port import client_options, connect
 from hypercache.cli.paths import HomePath
+from hypercache.cli.plugins import installed_converters
 from hypercache.cli.transfer_progress import MERGE_OPTION, reported, reported_transfer
 from hypercache.transfer import backup as backups
 from hypercache.transfer.locations import STANDARD_STREAM
@@ -57,7 +58,7 @@ def restore(file: str, stores: tuple[str, ...], merge: bool, as_json: bool, **op
 def export(file: str, as_json: bool, **options: Any) -> None:
     """Write all keys and functions to an RDB file for Redis 7 or Valkey.
 
-    Exits with 3 if some data was left out: the TTLs of hash fields, or the types of plug-ins.
+    Exits with 3 if some data was left out: the TTLs of hash fields, or the types of plug-ins without an RDB converter.
     """
     with reported_transfer("exported", options, as_json=as_json, to_stderr=file == STANDARD_STREAM) as (source, report, _):
-        backups.export(source, file, report)
+        backups.export(source, file, report, converters=installed_converters())

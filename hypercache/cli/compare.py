@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from hypercache.cli.client_port import client_options, cluster_server, source_server, tls_options
+from hypercache.cli.plugins import installed_converters
 from hypercache.cli.transfer_progress import Display
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.transfer.compare import Comparison, Options, Result
@@ -38,8 +39,13 @@ def compare(
     if sample and match:
         raise click.UsageError("give either --sample or --match")
     options, display = Options(os.fsencode(match or "*"), sample or 0, recheck, ttl_tolerance), Display(as_json=as_json)
+    converters = installed_converters()
     try:
-        with display.bar, open_dataset(source_server(source, ports)) as first, open_dataset(cluster_server(ports)) as second:
+        with (
+            display.bar,
+            open_dataset(source_server(source, ports), converters) as first,
+            open_dataset(cluster_server(ports), converters) as second,
+        ):
             result = Comparison(first, second, options, lambda line: display.progress(line, 0, 0)).run()
     except (TransferError, ConfigurationError) as error:
         raise click.ClickException(str(error)) from None

@@ -4,19 +4,31 @@ from __future__ import annotations
 
 import click
 import msgspec
+from twisted.internet.task import Clock
 
 from hypercache.cli.settings import read, settings_options
 from hypercache.config import PluginSettings
 from hypercache.plugin_loader import Plugin, Plugins, complaint, load_plugins
+from hypercache.plugin_loader.containment import contained
+from hypercache.values.rdb_modules import Converters
 from hypercache.wire import Schema
 
 
 def known_schema() -> Schema:
     """Return the schema of the built-in and plug-in messages. Plug-ins that fail to load are reported on standard error."""
+    return _installed().schema
+
+
+def installed_converters() -> Converters:
+    """Return the RDB converters of the plug-ins. Those that fail to load are reported on standard error."""
+    return Converters(contained(_installed(), Clock()).converters)
+
+
+def _installed() -> Plugins:
     plugins = load_plugins(PluginSettings())
     for plugin in plugins.failed:
         click.echo(complaint(plugin), err=True)
-    return plugins.schema
+    return plugins
 
 
 @click.command("plugins")

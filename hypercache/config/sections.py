@@ -284,6 +284,12 @@ class PluginSettings(_Section, frozen=True):
     disabled: tuple[str, ...] = ()
 
 
+class JSONSettings(_Section, frozen=True):
+    """``[json]``: the bundled plug-in for JSON documents."""
+
+    document_max: Annotated[int, Spec(unit="bytes", min=1024)] = limits.JSON_DOCUMENT_MAX_BYTES
+
+
 class Settings(_Section, frozen=True):
     """All settings of a node."""
 
@@ -307,6 +313,7 @@ class Settings(_Section, frozen=True):
     rate: RateSettings = RateSettings()
     tracing: TracingSettings = TracingSettings()
     plugins: PluginSettings = PluginSettings()
+    json: JSONSettings = JSONSettings()
     encoding: EncodingSettings = EncodingSettings()
     log: LogSettings = LogSettings()
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from twisted.plugin import IPlugin
+from zope.interface import implementer
+
 from hypercache.errors import CommandError
+from hypercache.interfaces import IModuleDeclaration
 from hypercache.resp.arguments import is_integer
 from hypercache.resp.blobs import Blob, memory_refusal
 
@@ -33,6 +37,14 @@ Reserve = Callable[[int, int], None]
 
 Extent = tuple[int, int]
 """The offset and length of a sub-filter's data in its blob."""
+
+
+@implementer(IPlugin, IModuleDeclaration)
+class FiltersModule:
+    """The entry in MODULE LIST, by which clients detect the filters of Redis 8.0."""
+
+    name = "bf"
+    version = 80000
 
 
 class NoMemoryError(CommandError):

@@ -1,4 +1,4 @@
-"""Limits the harm of an exception in a plug-in's policy, frame layer, auth provider, loader or storage backend.
+"""Limits the harm of an exception in a plug-in's policy, frame layer, auth provider, loader, RDB converter or storage backend.
 
 `hypercache.plugin_loader.commands` does the same for commands, and `hypercache.values.registry` for data types.
 """
@@ -16,6 +16,8 @@ from twisted.python.failure import Failure
 from hypercache.errors import AuthenticationError, BackendError, WireError
 from hypercache.interfaces import IStorageBackend
 from hypercache.net.log_limiter import LogLimiter
+from hypercache.values import type_name_of
+from hypercache.values.rdb_modules import encode_module_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,6 +43,7 @@ def contained(plugins: Plugins, clock: IReactorTime) -> Plugins:
         policies={name: wrap(_policy, each) for name, each in plugins.policies.items()},
         layers=tuple(wrap(_layer_factory, each) for each in plugins.layers),
         auth_providers={name: wrap(_provider_factory, each) for name, each in plugins.auth_providers.items()},
+        converters=tuple(wrap(_converter, each) for each in plugins.converters),
         loaders={name: wrap(_loader_factory, each) for name, each in plugins.loaders.items()},
         backends={name: wrap(_backend_factory, each) for name, each in plugins.backends.items()},
     )
@@ -156,6 +159,30 @@ def _loader_factory(factory: Any, guard: _Guard) -> _Overridden:
         return _Overridden(created, close=guard.falling_back(created, "close", None)) if hasattr(created, "close") else created
 
     return _Overridden(factory, loader=loader)
+
+
+def _converter(converter: Any, guard: _Guard) -> _Overridden:
+    def from_rdb(encoding: int, items: Any) -> Any:
+        try:
+            value = converter.from_rdb(encoding, items)
+            if not value or type_name_of(value) != converter.type_name:
+                raise TypeError(f"the result is empty, or not of the type {converter.type_name}")
+        except ValueError:
+            raise
+        except _FAILURES:
+            raise ValueError(guard.report("from_rdb")) from None
+        return value
+
+    def to_rdb(value: Any) -> tuple[int, list[Any]]:
+        try:
+            encoding, items = converter.to_rdb(value)
+            # Only to report an invalid result as the plug-in's failure.
+            encode_module_value(converter.name, encoding, items := list(items))
+        except _FAILURES:
+            raise ValueError(guard.report("to_rdb")) from None
+        return encoding, items
+
+    return _Overridden(converter, from_rdb=from_rdb, to_rdb=to_rdb)
 
 
 def _backend_factory(factory: Any, guard: _Guard) -> _Overridden:

@@ -18,6 +18,8 @@ from hypercache.interfaces import (
     IFrameLayerFactory,
     ILoaderFactory,
     IMessageHandlerFactory,
+    IModuleDeclaration,
+    IRDBConverter,
     IRESPCommand,
     IStorageBackendFactory,
     IStorePluginFactory,
@@ -69,6 +71,8 @@ class Plugins(msgspec.Struct, frozen=True):
     backends: dict[str, Any] = {}  # `IStorageBackendFactory` objects, by name
     loaders: dict[str, Any] = {}  # `ILoaderFactory` objects, by name
     resolvers: dict[str, Any] = {}  # `IConflictResolver` objects, by name
+    modules: dict[str, int] = {}  # the versions of `IModuleDeclaration` objects, by name
+    converters: tuple[Any, ...] = ()  # `IRDBConverter` objects
     store_plugins: dict[str, Any] = {}  # `IStorePluginFactory` objects, by name
 
     @property
@@ -108,6 +112,8 @@ def load_plugins(settings: PluginSettings) -> Plugins:
         backends=taken[IStorageBackendFactory],
         loaders=taken[ILoaderFactory],
         resolvers=taken[IConflictResolver],
+        modules=taken[IModuleDeclaration],
+        converters=tuple(taken[IRDBConverter].values()),
         store_plugins=taken[IStorePluginFactory],
     )
 

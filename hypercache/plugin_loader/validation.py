@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from zope.interface.exceptions import Invalid
@@ -17,6 +18,8 @@ from hypercache.interfaces import (
     IFrameLayerFactory,
     ILoaderFactory,
     IMessageHandlerFactory,
+    IModuleDeclaration,
+    IRDBConverter,
     IRESPCommand,
     IStorageBackendFactory,
     IStorePluginFactory,
@@ -30,6 +33,7 @@ from hypercache.resp.table import Command, Needs
 from hypercache.storage_tier.backends.registry import built_in_backends
 from hypercache.store import built_in_policies
 from hypercache.store.eviction import REDIS_NAMES
+from hypercache.values.rdb import OWN_MODULE_TYPE
 from hypercache.wire import SCHEMA, Message
 
 if TYPE_CHECKING:
@@ -45,6 +49,8 @@ INTERFACES: Final = (
     IStorageBackendFactory,
     IConflictResolver,
     IStorePluginFactory,
+    IModuleDeclaration,
+    IRDBConverter,
 )
 """The interfaces that a plug-in may provide."""
 
@@ -62,6 +68,8 @@ REPLACEABLE_NAMES: Final[Mapping[str, frozenset[str]]] = {
 }
 """By interface, the built-in names that were free in release c86b21b. An installed plug-in keeps such a name. Add each new one."""
 
+_BUILT_IN_TYPES: Final = ("string", "list", "set", "zset", "hash", "stream")
+
 _BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
     IMessageHandlerFactory: frozenset(),
     IAuthProviderFactory: frozenset(factory.name for factory in built_in_factories()),
@@ -70,6 +78,8 @@ _BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
     IEvictionPolicy: frozenset((*built_in_policies(), *REDIS_NAMES)),
     IStorageBackendFactory: frozenset(factory.name for factory in built_in_backends()),
     ILoaderFactory: frozenset(),
+    IModuleDeclaration: frozenset(),
+    IRDBConverter: frozenset((OWN_MODULE_TYPE,)),
     IStorePluginFactory: frozenset(),
     IConflictResolver: frozenset((LaterStamp.name,)),
 }
@@ -172,6 +182,20 @@ class Admission:
         )
         return resolver
 
+    def _check_module(self, module: Any) -> int:
+        name, version = module.name, module.version
+        _require(re.fullmatch(r"[\w.-]+", name, re.ASCII), f"the name {name!r} must consist of letters, digits and any of _ . -")
+        _require(_is_integer(version) and 0 <= version < 1 << 31, f"its version must be an integer such as 10203, not {version!r}")
+        return int(version)
+
+    def _check_converter(self, converter: Any) -> Any:
+        name, type_name = converter.name, converter.type_name
+        _require(re.fullmatch(r"[\w-]{9}", name, re.ASCII), f"the name {name!r} must have 9 letters, digits and any of _ -")
+        _require(isinstance(type_name, str) and type_name, f"its type_name must be a string, not {type_name!r}")
+        taken = {*_BUILT_IN_TYPES, *(each.type_name for each in self.taken[IRDBConverter].values())}
+        _require(type_name not in taken, f"the type {type_name!r} already has an RDB format")
+        return converter
+
     def _check_policy(self, policy: Any) -> Any:
         for flag in ("evicts", "volatile_only", "counts_uses"):
             value = getattr(policy, flag)
@@ -193,6 +217,8 @@ _RULES: Final[Mapping[Any, Callable[[Admission, Any], Any]]] = {
     IEvictionPolicy: Admission._check_policy,
     IStorageBackendFactory: Admission._accept,
     ILoaderFactory: Admission._accept,
+    IModuleDeclaration: Admission._check_module,
+    IRDBConverter: Admission._check_converter,
     IStorePluginFactory: Admission._accept,
     IConflictResolver: Admission._check_resolver,
 }

@@ -13,6 +13,7 @@ from hypercache.filters.bloom_commands import (
     bf_reserve,
     bf_scandump,
 )
+from hypercache.filters.shared import FiltersModule
 
 __all__ = [
     "bf_add",
@@ -26,4 +27,7 @@ __all__ = [
     "bf_mexists",
     "bf_reserve",
     "bf_scandump",
+    "module",
 ]
+
+module = FiltersModule()

@@ -19,6 +19,7 @@ from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, error
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
+from hypercache.values.rdb_modules import NO_CONVERTERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -37,6 +38,7 @@ _OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
 class _Server:
     """The server context of logged commands, identical on every node. It doubles as the groups that they use."""
 
+    converters = NO_CONVERTERS  # members may have different plug-ins
     fill_leases = None
     metadata = None  # the state machine deletes that of a flushed store
     packing = Packing()

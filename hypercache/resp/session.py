@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
+    from hypercache.config import Settings
     from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import KeyspaceLike, StoreLike
@@ -171,6 +172,11 @@ class Session:
         self.trace: object | None = None  # the trace for the next command (`hypercache.resp.stats.tracing`)
         self.transaction: Transaction | None = None  # the commands queued since MULTI
         self.watched: dict[tuple[StoreLike, bytes], bytes] = {}  # watched keys with their version marks at the time of WATCH
+
+    @property
+    def settings(self) -> Settings:
+        """The settings with which the node started. Reloads and CONFIG SET do not change them."""
+        return self.server.config.settings
 
 
 def internal_session(server: ServerContext, store: StoreLike, now_ms: int) -> Session:

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
-from hypercache.errors import TransferError
+from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.limits import BACKUP_ATTEMPTS_COUNT, DATABASES_COUNT
 from hypercache.resp.acl.rules import limits_databases
 from hypercache.store.keyspace import store_name as numbered_store
@@ -36,6 +36,7 @@ from hypercache.transfer.snapshot import ClusterSnapshot, SnapshotLostError, has
 from hypercache.values import rdb
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
+from hypercache.values.rdb_modules import NO_CONVERTERS, Converters, foreign_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -144,12 +145,12 @@ def _write_backup(
     return saved
 
 
-def export(source: Connection, path: Location, report: Report) -> None:
+def export(source: Connection, path: Location, report: Report, *, converters: Converters = NO_CONVERTERS) -> None:
     """Write an RDB file that Redis 7.0 loads. Each named store gets the lowest unused database number."""
-    _with_restarts(partial(_export, source, path, report), path, report)
+    _with_restarts(partial(_export, source, path, report, converters), path, report)
 
 
-def _export(source: Connection, path: Location, report: Report) -> None:
+def _export(source: Connection, path: Location, report: Report, converters: Converters) -> None:
     named = _named_stores(source)
     mapped = _mapped_databases(source, named)
     others = [*(name for name in named if name not in mapped.values()), *map(numbered_store, mapped)]
@@ -174,7 +175,7 @@ def _export(source: Connection, path: Location, report: Report) -> None:
             writer.database(number)
             for entry in parse_entries(first, pieces):
                 assert isinstance(entry, Key), "pages have only keys"
-                writer.write(_for_redis(entry, report))
+                writer.write(_for_redis(entry, report, converters))
         snapshot.close()
         for owner, plugin, name, _ in _metadata(source):
             report.omit(
@@ -393,13 +394,19 @@ def _restore_metadata(metadata: list[bytes], loader: Loader) -> None:
         loader.report.counts[_METADATA_ENTRIES] += 1
 
 
-def _for_redis(key: Key, report: Report) -> bytes:
-    """Encode a key for Redis 7.0, which has no tags, field TTLs or types of our plug-ins."""
+def _for_redis(key: Key, report: Report, converters: Converters) -> bytes:
+    """Encode a key for Redis 7.0, which has no tags or field TTLs. The value of a plug-in needs a converter."""
     pieces = [key.value[:1], key.value[1:]]
-    if key.value[0] == _MODULE_TYPE:
-        report.counts["keys"] -= 1
-        report.omit("the type belongs to a plug-in", key.name)
-        return b""
+    if key.value[0] == _MODULE_TYPE and not foreign_type(key.value):
+        try:
+            pieces = converters.encode(rdb.restore(key.dump())) or []
+        except MalformedMessageError:
+            # Its type is not installed here.
+            pieces = []
+        if not pieces:
+            report.counts["keys"] -= 1
+            report.omit("the type belongs to a plug-in", key.name)
+            return b""
     if key.value[0] == _EXPIRING_HASH_TYPE:
         value: ExpiringHash = rdb.restore(key.dump())
         now = now_ms()

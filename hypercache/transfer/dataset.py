@@ -13,6 +13,7 @@ from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import Connection, ReplyError, pack
 from hypercache.transfer.fingerprints import Fingerprint, UnknownCommandError, read_fingerprint
 from hypercache.transfer.snapshot import store_name
+from hypercache.values.rdb_modules import NO_CONVERTERS, Converters
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -30,12 +31,12 @@ _NO_STORE: Final = ("out of range", "not allowed in cluster mode")
 
 
 @contextmanager
-def open_dataset(server: Server) -> Iterator[Dataset]:
+def open_dataset(server: Server, converters: Converters = NO_CONVERTERS) -> Iterator[Dataset]:
     """Connect to a server and, if it is in a Redis Cluster, to all primaries. Raises TransferError or ConfigurationError."""
     with ExitStack() as stack:
         first = stack.enter_context(Connection(server))
         if first.info("cluster").get("cluster_enabled") != "1":
-            yield Dataset(first, [first] * SLOTS)
+            yield Dataset(first, [first] * SLOTS, converters)
             return
         primaries = {first.address: first}
         by_slot: dict[int, Connection] = {}
@@ -46,7 +47,7 @@ def open_dataset(server: Server) -> Iterator[Dataset]:
             by_slot |= dict.fromkeys(range(low, high + 1), primaries[address])
         if len(by_slot) < SLOTS:
             raise TransferError(f"{SLOTS - len(by_slot):,} slots of the cluster of {first.name} have no primary")
-        yield Dataset(first, [first] * SLOTS if _forwards(first, by_slot) else [by_slot[slot] for slot in range(SLOTS)])
+        yield Dataset(first, [first] * SLOTS if _forwards(first, by_slot) else [by_slot[slot] for slot in range(SLOTS)], converters)
 
 
 def _forwards(server: Connection, by_slot: Mapping[int, Connection]) -> bool:
@@ -58,7 +59,8 @@ def _forwards(server: Connection, by_slot: Mapping[int, Connection]) -> bool:
 class Dataset:
     """The keys of the selected store. ``first`` is the server that the user named. All methods raise TransferError."""
 
-    def __init__(self, first: Connection, by_slot: Sequence[Connection]) -> None:
+    def __init__(self, first: Connection, by_slot: Sequence[Connection], converters: Converters = NO_CONVERTERS) -> None:
+        self._converters = converters
         self.first = first
         self._by_slot = by_slot
         self._primaries = list(dict.fromkeys(by_slot))
@@ -105,7 +107,7 @@ class Dataset:
     def fingerprints(self, keys: Sequence[bytes]) -> dict[bytes, Fingerprint]:
         """Read keys. One that is deleted or changes its type meanwhile counts as missing."""
         found = dict.fromkeys(keys, Fingerprint())
-        readers = {key: read_fingerprint(key) for key in keys if self._has_store}
+        readers = {key: read_fingerprint(key, self._converters) for key in keys if self._has_store}
         commands = {key: next(reader) for key, reader in readers.items()}
         while commands:
             sent, commands = commands, {}

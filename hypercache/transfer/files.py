@@ -192,7 +192,7 @@ def _load_all(paths: list[Path], target: Target, report: Report) -> None:
             has_rdb = is_rdb(file.read(len(BACKUP_HEADER)))
             file.seek(0)
             if has_rdb:
-                reader = RdbReader(file.read, str(path))
+                reader = RdbReader(file.read, str(path), reads_modules=True)
                 entries = reader.entries(now_ms=0 if target.loader.keeps_expired else now_ms(), shift_ms=target.loader.shift_ms)
                 target.load(entries, file.tell, on_progress)
                 file.seek(reader.position)

@@ -14,18 +14,19 @@ from typing import Any, Final, TypeVar
 import msgspec
 from xxhash import xxh3_128_intdigest
 
-from hypercache.errors import CommandError
+from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.limits import KIB
 from hypercache.resp.commands.types import hll
 from hypercache.transfer.connection import Argument
 from hypercache.transfer.loader import now_ms
+from hypercache.values import rdb
+from hypercache.values.rdb_modules import NO_CONVERTERS, Converters
 
 _Result = TypeVar("_Result")
 Reader = Generator[tuple[Argument, ...], Any, _Result]
 
 _PAGE_COUNT: Final = 256
 _PAGE_BYTES: Final = 128 * KIB
-_DUMP_FOOTER_BYTES: Final = 10
 _SEQUENCE_END: Final = 1 << 64
 
 
@@ -41,7 +42,7 @@ class UnknownCommandError(Exception):
     """Thrown into a reader if the server is too old for its command."""
 
 
-def read_fingerprint(key: bytes) -> Reader[Fingerprint]:
+def read_fingerprint(key: bytes, converters: Converters = NO_CONVERTERS) -> Reader[Fingerprint]:
     """Read a key. If it changes meanwhile, the result may mix its versions."""
     kind = (yield "TYPE", key).decode()
     if kind == "none":
@@ -51,7 +52,8 @@ def read_fingerprint(key: bytes) -> Reader[Fingerprint]:
     except UnknownCommandError:
         ttl = yield "PTTL", key
         deadline = 0 if ttl < 0 else now_ms() + ttl
-    return Fingerprint(kind, deadline, (yield from _READERS.get(kind, _dump)(key)))
+    reader = _READERS[kind](key) if kind in _READERS else _dump(key, converters)
+    return Fingerprint(kind, deadline, (yield from reader))
 
 
 def _digest(*parts: object) -> int:
@@ -144,9 +146,13 @@ def _next_start(page: list[Any]) -> bytes:
     return b"%d-%d" % following if following[0] < _SEQUENCE_END else b""
 
 
-def _dump(key: bytes) -> Reader[int]:
-    payload = yield "DUMP", key
-    return xxh3_128_intdigest((payload or b"")[:-_DUMP_FOOTER_BYTES])
+def _dump(key: bytes, converters: Converters) -> Reader[int]:
+    data = rdb.without_footer((yield "DUMP", key) or b"")
+    if converters.reads(data):
+        # Redis compresses strings, and has several encodings for some types.
+        with suppress(MalformedMessageError):
+            data = b"".join(rdb.encode_value(converters.decode(data)))
+    return xxh3_128_intdigest(data)
 
 
 _READERS: Final[dict[str, Callable[[bytes], Reader[int]]]] = {

@@ -17,9 +17,10 @@ from hypercache.limits import (
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
-from hypercache.transfer.rdb_file import Database, Key, KeyCommands, Library, Unsupported
+from hypercache.transfer.rdb_file import Database, Key, KeyCommands, Library, Unsupported, unsupported_module
 from hypercache.transfer.retry import TEMPORARY, attempts
 from hypercache.values import rdb
+from hypercache.values.rdb_modules import encode_module_value, foreign_type
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,6 +37,8 @@ _FATAL: Final = {
     "READONLY": "see that node's log",
 }
 _RESTORE_PARTS: Final = b"HYPERCACHE.RESTOREPARTS"
+_NO_CONVERTER: Final = "ERR Bad data format"
+"""The reply to RESTORE for a module type that no plug-in converts. The error of a converter has a reason after it."""
 _HEAD_BYTES: Final = 64
 _UPLOADS_MAX_COUNT: Final = 3
 
@@ -110,6 +113,7 @@ class Loader:
         self._batch: list[bytes] = []
         self._batch_count = self._batch_bytes = 0
         self._sent = b"", 0
+        self._converted: dict[str, bool] = {}  # by module type: whether the target converts it
         self._argument_max = _argument_max(target)
         self._part_bytes = min(self._argument_max, RESTORE_PART_BYTES)
 
@@ -170,6 +174,9 @@ class Loader:
         if deadline and deadline <= now_ms() and not self.keeps_expired:
             self.report.counts["expired keys"] += 1
             return
+        if (module := foreign_type(dump)) and not self._converts(module, key):
+            self.report.omit(unsupported_module(module), key)
+            return
         self.report.counts["keys"] += 1
         options = [*([b"ABSTTL"] if deadline else []), *([b"TAGS", b"%d" % len(tags), *tags] if tags else [])]
         self._write(b"RESTORE", key, b"%d" % deadline, dump, b"REPLACE", *options)
@@ -201,6 +208,15 @@ class Loader:
             self._omit("the value is larger than resp.value_max, and the cluster is below feature level 4", key)
         else:
             self.add(pack(name, key, *arguments))
+
+    def _converts(self, module: str, key: bytes) -> bool:
+        """Ask the target, once, whether a plug-in converts a module type. That avoids sending values that it would refuse."""
+        if module not in self._converted:
+            self.flush()
+            # Every server refuses this, because it lacks the end tag.
+            probe = Key(key, 0, b"".join(encode_module_value(module, 0, ())[:-1]), rdb.VERSION).dump()
+            self._converted[module] = str(self._run(b"RESTORE", key[: self._argument_max], 0, probe, b"REPLACE")) != _NO_CONVERTER
+        return self._converted[module]
 
     def _accepts_parts(self, key: bytes) -> bool:
         self.flush()

@@ -20,6 +20,7 @@ from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES
 from hypercache.values import rdb
 from hypercache.values.listpack import PackedError
+from hypercache.values.rdb_modules import read_items
 from hypercache.values.tags import unpack_tags
 
 if COMPILED:
@@ -43,6 +44,8 @@ _HEADER: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})|HCBACK(\d{3})")
 _CHECKSUM_BYTES: Final = 8
 _FIRST_CHECKSUMMED_VERSION: Final = 5
 _STRING_MAX_BYTES: Final = 1 << 32
+_SEARCH_MODULE: Final = "ft_index0"
+_SEARCH_OMITTED: Final = "the definitions of search indexes are not imported; run FT.CREATE for each index"
 
 _SLOT_INFO, _MODULE_DATA, _IDLE, _FREQUENCY, _AUXILIARY, _SIZES, _EXPIRY_SECONDS, _DATABASE, _END = (
     244,
@@ -84,7 +87,7 @@ class KeyCommands(msgspec.Struct, frozen=True, gc=False):
 
 
 class Unsupported(msgspec.Struct, frozen=True, gc=False):
-    """A key whose type HyperCache lacks."""
+    """A key whose type HyperCache lacks, or other data that it cannot load."""
 
     name: bytes
     reason: str
@@ -112,6 +115,11 @@ class Field(msgspec.Struct, frozen=True, gc=False):
 Entry = Key | KeyCommands | Unsupported | Database | Library | Field
 
 
+def unsupported_module(name: str) -> str:
+    """Return the reason for omitting the keys of a module type that no plug-in converts."""
+    return f"the module type {name} is not supported"
+
+
 def is_rdb(head: bytes) -> bool:
     """Return whether a file's first bytes are those of an RDB file or a backup."""
     return _HEADER.match(head) is not None
@@ -121,9 +129,11 @@ class RdbReader(rdb.Reader):
     """Reads entries from ``read``, which returns at most the given number of bytes, and none at the end.
 
     ``name`` names the source in errors. All methods raise TransferError if the data is damaged or too new.
+    With ``reads_modules``, the values of Redis modules are keys, which a plug-in may convert; otherwise they are unsupported.
     """
 
-    def __init__(self, read: Callable[[int], bytes], name: str) -> None:
+    def __init__(self, read: Callable[[int], bytes], name: str, *, reads_modules: bool = False) -> None:
+        self._reads_modules = reads_modules
         self._buffer = bytearray()
         super().__init__(b"")
         self._read = read
@@ -215,11 +225,11 @@ class RdbReader(rdb.Reader):
             return self._tagged_key(field.value) if field.name == rdb.TAGS_FIELD else field
         if code == rdb.LIBRARY:
             return Library(self.string())
-        if code in (_SIZES, _SLOT_INFO, _MODULE_DATA):
+        if code == _MODULE_DATA:
+            return self._module_data()
+        if code in (_SIZES, _SLOT_INFO):
             for _ in range(2 if code == _SIZES else 3):
                 self.length()
-            if code == _MODULE_DATA:
-                self._skip_module_value()
             return None
         deadline = 0
         if code in (rdb.EXPIRY_MS, _EXPIRY_SECONDS):
@@ -238,6 +248,16 @@ class RdbReader(rdb.Reader):
             if reason
             else Key(name, deadline, bytes((code,)) + memoryview(self._buffer)[begin : self.at], self.version)
         )
+
+    def _module_data(self) -> Unsupported | None:
+        """Pass over a module's data that belongs to no key. Report search indexes, whose first string is a name."""
+        module = rdb.module_name(self.length())
+        self.length(), self.length()
+        if not self._reads_modules or module != _SEARCH_MODULE:
+            self._skip_module_value()
+            return None
+        strings = [each for each in read_items(self) if isinstance(each, bytes)]
+        return Unsupported(strings[0].rstrip(b"\0"), _SEARCH_OMITTED) if strings else None
 
     def _tagged_key(self, tag_list: bytes) -> Entry:
         """Read the key that follows its tags."""
@@ -259,7 +279,7 @@ class RdbReader(rdb.Reader):
         elif code == _MODULE:
             name = rdb.module_name(self.length())
             self._skip_module_value()
-            return name and f"the module type {name} is not supported"
+            return unsupported_module(name) if name and not self._reads_modules else ""
         elif code == _ARRAY and self.version != rdb.VALKEY_VERSION:
             self._skip_array()
             return "the type array is not supported"

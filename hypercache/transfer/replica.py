@@ -215,7 +215,7 @@ class Replica:
             raise TransferError(f"{source.name} sent no snapshot: {head.decode(errors='replace')}")
         # A diskless transfer has no length, and ends with a random mark.
         mark = head[5:] if head.startswith(b"$EOF:") else b""
-        reader = RdbReader(source.read, f"the snapshot of {source.name}")
+        reader = RdbReader(source.read, f"the snapshot of {source.name}", reads_modules=True)
         keyspace = source.query(lambda connection: connection.info("keyspace")).values()
         key_count = sum(int(each.partition(",")[0].removeprefix("keys=")) for each in keyspace if each.startswith("keys="))
         keys_before = self._report.counts["keys"]

@@ -55,7 +55,7 @@ _MODULE_END: Final = 0
 _MODULE_HEAD_MAX_BYTES: Final = 32
 
 
-def _module_id(name: str, version: int) -> int:
+def module_type_id(name: str, version: int) -> int:
     """Return a module type id: a name of 9 characters, 6 bits each, and a version."""
     number = 0
     for letter in name:
@@ -64,7 +64,9 @@ def _module_id(name: str, version: int) -> int:
 
 
 _LETTERS: Final = string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_"
-_MODULE: Final = _module_id("hypercach", 1)
+OWN_MODULE_TYPE: Final = "hypercach"
+"""The module type of blobs and the values of plug-ins, in HyperCache's own format."""
+_MODULE: Final = module_type_id(OWN_MODULE_TYPE, 1)
 
 
 # Writing
@@ -512,6 +514,11 @@ def read_value(reader: Reader, code: int, version: int) -> Any:
 def module_name(module_id: int) -> str:
     """Return the name in a module type id; empty for the types of HyperCache plug-ins."""
     return "" if module_id == _MODULE else "".join(_LETTERS[module_id >> shift & 63] for shift in range(58, 9, -6))
+
+
+def without_footer(data: bytes) -> bytes:
+    """Return the encoded value in a dump."""
+    return data[: -_FOOTER.size]
 
 
 def version_of(data: bytes) -> int:

@@ -17,6 +17,7 @@ from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK
 from hypercache.resp.session import Session, internal_session
 from hypercache.values.rdb import module_code
+from hypercache.values.rdb_modules import foreign_type
 from hypercache.values.registry import BUILT_IN_CODE_MAX
 
 if TYPE_CHECKING:
@@ -32,7 +33,8 @@ def needs_draft(session: Session, entry: Command, request: list[bytes]) -> bool:
     """Return True if a data command runs a plug-in's code, and so must stay out of a Raft log."""
     if RESTORES_DUMP not in entry.traits:
         return not entry.built_in
-    return module_code(request[3]) > BUILT_IN_CODE_MAX and "PLUGIN_WRITES" not in session.server.unsupported
+    runs_plugin = module_code(request[3]) > BUILT_IN_CODE_MAX or bool(foreign_type(request[3]))
+    return runs_plugin and "PLUGIN_WRITES" not in session.server.unsupported
 
 
 class _Job(msgspec.Struct):

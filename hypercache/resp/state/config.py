@@ -6,9 +6,11 @@ from collections.abc import Callable
 
 import msgspec
 
+from hypercache.config import Settings
 from hypercache.resp.databases import DatabaseMap
 from hypercache.resp.parameters import Parameters
 from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
+from hypercache.values.rdb_modules import NO_CONVERTERS, Converters
 
 
 class ServerConfig(msgspec.Struct):
@@ -19,3 +21,6 @@ class ServerConfig(msgspec.Struct):
     events: KeyspaceEvents
     output_max: Callable[[], int]  # returns the output limit of a client, in bytes
     standalone: str = "auto"  # to which clients the plain port hides the cluster (``resp.standalone``)
+    settings: Settings = msgspec.field(default_factory=Settings)  # as at the start of the process
+    modules: dict[str, int] = {}  # the versions that plug-ins declare for MODULE LIST, by name
+    converters: Converters = NO_CONVERTERS  # for the values of Redis modules

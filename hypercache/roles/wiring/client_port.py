@@ -34,6 +34,7 @@ from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
 from hypercache.values.encoding_limits import Packing
+from hypercache.values.rdb_modules import Converters
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
@@ -102,12 +103,15 @@ def make_server(
         **services,
     )
     _configure(server, settings)
+    server.config.modules = context.plugins.modules
+    server.config.converters = Converters(context.plugins.converters)
     server.config.parameters = node_parameters(settings, keyspace, server, clients.limits, context.policies, context.ports.port_of)
     return server
 
 
 def _configure(server: ServerContext, settings: Settings) -> None:
     """Replace the defaults of the server context with the settings."""
+    server.config.settings = settings
     server.value_max_bytes = settings.resp.value_max
     server.packing = msgspec.convert(settings.encoding, Packing, from_attributes=True)
     server.config.events.classes = event_classes(settings.resp)

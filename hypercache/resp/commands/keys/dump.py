@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from hypercache.core.dumps import crc64, dump, restore
 from hypercache.errors import CommandError, MalformedMessageError
@@ -19,7 +19,8 @@ from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Needs, Shares, command
 from hypercache.slots import SLOTS
 from hypercache.values import BLOB
-from hypercache.values.rdb import has_deadlines, is_recent, is_string, is_valid_dump, module_code
+from hypercache.values.rdb import has_deadlines, is_recent, is_string, is_valid_dump, module_code, with_footer, without_footer
+from hypercache.values.rdb_modules import foreign_type
 from hypercache.values.tags import pack_tags, with_tags
 
 if TYPE_CHECKING:
@@ -42,13 +43,29 @@ _command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
 )
 def dump_(session: Session, args: list[bytes]) -> bytes:
     value = None if look_up(session, args[1]) is None else session.store.stored(args[1])
-    return nil(session.resp) if value is None else bulk(dump(value))
+    if value is None:
+        return nil(session.resp)
+    converted = session.server.config.converters.encode(value)
+    return bulk(dump(value) if converted is None else with_footer(converted, crc64))
+
+
+def _restored(session: Session, payload: bytes) -> Any:
+    if not is_valid_dump(payload, crc64):
+        raise CommandError("ERR DUMP payload version or checksum are wrong")
+    converters = session.server.config.converters
+    is_converted = converters.reads(payload)
+    try:
+        return converters.decode(without_footer(payload)) if is_converted else restore(payload)
+    except MalformedMessageError as error:
+        raise CommandError(f"ERR Bad data format: {error}" if is_converted else "ERR Bad data format") from None
 
 
 def _required_feature(request: Sequence[bytes]) -> str:
     payload = request[3]
     if b"TAGS" in map(bytes.upper, request[4:]):
         return "TAGS"
+    if foreign_type(payload):
+        return "BLOBS"
     if is_recent(payload):
         return "RECENT_DUMPS"
     if module_code(payload) == BLOB.code:
@@ -96,12 +113,7 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
     ttl_ms = parse_int(args[2])
     if ttl_ms < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
-    if not is_valid_dump(args[3], crc64):
-        raise CommandError("ERR DUMP payload version or checksum are wrong")
-    try:
-        value = restore(args[3])
-    except MalformedMessageError:
-        raise CommandError("ERR Bad data format") from None
+    value = _restored(session, args[3])
     deadline = ttl_ms if absolute or not ttl_ms else ttl_ms + store.now_ms
     if deadline and deadline <= store.now_ms and not store.importing:
         if store.delete(args[1]):
@@ -146,7 +158,7 @@ def restore_parts(session: Session, args: list[bytes]) -> bytes | None:
     if len(parts) < len(keys) - 1:
         raise CommandError("NOPART a part of the value is missing; it may have been evicted")
     request = [b"RESTORE", args[1], args[2], b"".join((args[3], *parts)), *args[5 + len(parts) :]]
-    if module_code(request[3]) != module_code(args[3]):
+    if (module_code(request[3]), foreign_type(request[3])) != (module_code(args[3]), foreign_type(args[3])):
         # The head decides whether the command may enter a Raft log (`needs_draft`).
         raise CommandError("ERR the head must contain the type of the value")
     if store.level == QUORUM and len(request[3]) > (maximum := TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES):

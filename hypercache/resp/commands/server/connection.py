@@ -10,6 +10,7 @@ from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.acl.account import DEFAULT
 from hypercache.resp.arguments import is_integer, parse_int
 from hypercache.resp.commands.server.client import check_name
+from hypercache.resp.commands.server.role import modules_reply
 from hypercache.resp.metadata.traits import (
     ALLOW_BUSY,
     ALLOW_SUBSCRIBED,
@@ -19,7 +20,7 @@ from hypercache.resp.metadata.traits import (
     SELECTS_STORE,
     SKIP_SLOWLOG,
 )
-from hypercache.resp.replies import OK, PONG, array, bulk, bulks, error, integer, mapping, simple
+from hypercache.resp.replies import OK, PONG, bulk, bulks, error, integer, mapping, simple
 from hypercache.resp.table import command
 from hypercache.version import REDIS_VERSION
 
@@ -32,7 +33,7 @@ _GROUP = "connection"
 
 
 def _greetings(version: int, mode: bytes, role: bytes) -> tuple[bytes, bytes]:
-    """Return the parts of the HELLO reply before and after the client ID."""
+    """Return the parts of the HELLO reply before the client ID, and between it and the modules."""
     about: list[tuple[bytes, bytes | int]] = [
         (b"server", b"redis"),
         (b"version", REDIS_VERSION.encode()),
@@ -41,7 +42,7 @@ def _greetings(version: int, mode: bytes, role: bytes) -> tuple[bytes, bytes]:
     ]
     about += [(b"mode", mode), (b"role", role)]
     pairs = [(bulk(name), integer(value) if isinstance(value, int) else bulk(value)) for name, value in about]
-    before, _, after = mapping(version, [*pairs, (bulk(b"modules"), array([]))]).partition(bulk(b""))
+    before, _, after = mapping(version, [*pairs, (bulk(b"modules"), b"")]).partition(bulk(b""))
     return before, after
 
 
@@ -151,7 +152,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     session.resp = version
     # Pre-encoded: every client starts with HELLO, and short-lived pools send it often.
     greeting, rest = _GREETINGS[version, session.clustered, session.server.sentinel.master_of(session) is None]
-    return greeting + integer(session.client_id) + rest
+    return greeting + integer(session.client_id) + rest + modules_reply(session)
 
 
 @_command(

@@ -153,6 +153,13 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
     }
 
 
+def _modules(server: ServerContext) -> Mapping[str, str | int | float]:
+    """Each module has a line with the same field name, so the values contain the following lines."""
+    modules = server.config.modules.items()
+    lines = [f"name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]" for name, version in modules]
+    return {"module": "\r\nmodule:".join(lines)} if lines else {}
+
+
 def _commandstats(server: ServerContext) -> Mapping[str, str | int | float]:
     return {f"cmdstat_{entry.name}": _command_stats(entry) for entry in server.table.called()}
 
@@ -213,6 +220,7 @@ _SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int |
     "stats": _stats,
     "replication": lambda _: {},
     "cpu": lambda _: {},
+    "modules": _modules,
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulks, integer, text, verbatim
+from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulks, described, integer, text, verbatim
 from hypercache.resp.sentinel import is_stack_exchange
 from hypercache.resp.table import Command, command, container
 
@@ -105,8 +105,16 @@ def _refuses_module(name: str, arity: int, summary: str, since: str = "4.0.0", *
     complexity="O(1)",
 )
 def module_list(session: Session, args: list[bytes]) -> bytes:
-    """Reply with an empty list, so that clients assume no Redis module features."""
-    return EMPTY_ARRAY
+    """Reply with the modules that plug-ins declare."""
+    return modules_reply(session)
+
+
+def modules_reply(session: Session) -> bytes:
+    """Encode the modules for MODULE LIST and HELLO."""
+    entries = session.server.config.modules.items()
+    return array(
+        [described(session.resp, {"name": name, "ver": version, "path": "", "args": EMPTY_ARRAY}) for name, version in entries]
+    )
 
 
 module = container(
@@ -127,6 +135,6 @@ module = container(
     ),
     group=_GROUP,
     since="4.0.0",
-    usage=("LIST", "    Return a list of loaded modules: none."),
+    usage=("LIST", "    Return a list of loaded modules."),
     usage_since="5.0.0",
 )

@@ -48,7 +48,11 @@ def summed_info(own: str, others: Sequence[str]) -> str:
 def _sections(text: str) -> Iterator[tuple[str, dict[str, str]]]:
     for section in text.split("\r\n\r\n") if text else ():
         title, *lines = section.removesuffix("\r\n").split("\r\n")
-        yield title.removeprefix("# "), {field: value for field, _, value in (line.partition(":") for line in lines)}
+        fields: dict[str, str] = {}
+        for field, _, value in (line.partition(":") for line in lines):
+            # The section Modules repeats its field.
+            fields[field] = f"{fields[field]}\r\n{field}:{value}" if field in fields else value
+        yield title.removeprefix("# "), fields
 
 
 def _combined(field: str, one: str, other: str) -> str:
