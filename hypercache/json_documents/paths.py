@@ -29,19 +29,21 @@ class Path:
 
     Attributes:
         text: the path as the client wrote it.
+        jsonpath: the equivalent JSONPath.
         is_legacy: it is not a JSONPath, so commands reply with one value instead of an array.
         is_root: it selects the whole document.
         is_static: it has only single names and indexes, and so at most one match.
         last_name: the member that the last segment names, or None.
     """
 
-    __slots__ = ("_filters_read_root", "_keys", "_segments", "is_legacy", "is_root", "is_static", "last_name", "text")
+    __slots__ = ("_filters_read_root", "_keys", "_segments", "is_legacy", "is_root", "is_static", "jsonpath", "last_name", "text")
 
     def __init__(self, text: str) -> None:
         self.text = text
         self.is_legacy = text[:2] not in ("$", "$.", "$[")
         if self.is_legacy:
             text = "$" if text in ("", ".") else "$" + text if text[0] == "." else "$." + text
+        self.jsonpath = text
         parser = PathParser(text)
         self._segments = parser.parse()
         self._filters_read_root = parser.filters_read_root

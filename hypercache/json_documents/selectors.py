@@ -15,13 +15,13 @@ from msgspec import Raw, Struct
 from hypercache.errors import CommandError
 from hypercache.json_documents.text import DAMAGED, DEPTH_MAX, decode_document, decode_level
 
-SECONDS_MAX: Final = 2.0
-"""The time limit for the paths of one command."""
+SECONDS_MAX: Final = 5.0
+"""The time limit for one command."""
 
 MATCHES_MAX: Final = 2_000_000
 """The limit for the values that one segment selects."""
 
-TIMED_OUT: Final = f"ERR the JSONPath took longer than {SECONDS_MAX:g} seconds"
+TIMED_OUT: Final = f"ERR the JSON command took longer than {SECONDS_MAX:g} seconds"
 
 
 class Deadline:

@@ -19,12 +19,13 @@ INTEGERS: Final = range(-(1 << 63), 1 << 64)
 DAMAGED: Final = "ERR the JSON document is damaged"
 TOO_DEEP: Final = f"ERR recursion limit exceeded: a JSON document may have {DEPTH_MAX} levels"
 
-DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 _SHALLOW_BYTES_MIN: Final = 256
 """Below this size, decoding a whole value is faster than decoding it level by level."""
 
 _decode: Final = msgspec.json.Decoder().decode
+_skip: Final = msgspec.json.Decoder(msgspec.Raw).decode
 _decode_level: Final = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw] | str | int | float | bool | None).decode
 
 encode_value: Final = msgspec.json.Encoder().encode
@@ -42,7 +43,17 @@ def decode_document(text: bytes | msgspec.Raw) -> Any:
     """Decode stored text. Raises CommandError if it is damaged."""
     try:
         return _decode(text)
-    except DECODE_ERRORS:
+    except _DECODE_ERRORS:
+        raise CommandError(DAMAGED) from None
+
+
+def check_syntax(text: bytes) -> None:
+    """Raise CommandError if stored text is damaged. RESTORE accepts any bytes for a blob."""
+    try:
+        _skip(text)
+        if not text.isascii():
+            text.decode()
+    except _DECODE_ERRORS:
         raise CommandError(DAMAGED) from None
 
 
@@ -50,7 +61,7 @@ def decode_level(text: msgspec.Raw) -> Any:
     """Decode the outermost level of stored text. The children of a large container stay `msgspec.Raw`."""
     try:
         return _decode(text) if len(text) < _SHALLOW_BYTES_MIN else _decode_level(text)
-    except DECODE_ERRORS:
+    except _DECODE_ERRORS:
         raise CommandError(DAMAGED) from None
 
 

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
     from types import ModuleType
 
-BUNDLED: Final = frozenset(("hypercache.plugins.bundled_bloom", "hypercache.plugins.bundled_cuckoo"))
+BUNDLED: Final = frozenset(
+    ("hypercache.plugins.bundled_bloom", "hypercache.plugins.bundled_cuckoo", "hypercache.plugins.bundled_json")
+)
 """The plug-in modules that come with HyperCache."""
 
 _PATH_FILE: Final = ".pth"

@@ -28,6 +28,7 @@ def examples() -> dict[str, str]:
     """Return the code that users learn from, by place. The pages on internals are for contributors."""
     files = [*(ROOT / "examples").glob("*.py"), *(ROOT / "examples").glob("*/src/**/*.py")]
     files += [*(ROOT / "hypercache/filters").glob("*.py"), *(ROOT / "hypercache/plugins").glob("bundled_*.py")]
+    files += (ROOT / "hypercache/json_documents").glob("*.py")
     blocks = [block for page in pages() if page.parent.name != "internals" for block in blocks_of(page)]
     return {str(file.relative_to(ROOT)): file.read_text() for file in files} | {block.place: block.text for block in blocks}
 
@@ -38,8 +39,9 @@ def undeclared_imports(code: str) -> set[str]:
         (node,) = ast.parse(statement).body
         prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
         imported |= {prefix + alias.name for alias in node.names}
-    # The filters import their own modules.
-    return {path for path in imported if not path.startswith("hypercache.filters.")} - {each.path for each in DECLARED}
+    # The bundled plug-ins import their own modules.
+    own = ("hypercache.filters.", "hypercache.json_documents.")
+    return {path for path in imported if not path.startswith(own)} - {each.path for each in DECLARED}
 
 
 def undeclared_members(code: str) -> set[str]:

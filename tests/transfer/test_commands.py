@@ -98,7 +98,7 @@ def test_incomplete_end_of_an_aof_is_ignored_and_reported(port, tmp_path):
 
 
 def test_unknown_commands_in_an_aof_are_listed(port, tmp_path):
-    result = hypercache(port, "import", aof(tmp_path / "a.aof", "JSON.SET doc $ 1", "SET a 1"), status=3)
+    result = hypercache(port, "import", aof(tmp_path / "a.aof", "TS.ADD doc 1 1", "SET a 1"), status=3)
     assert [(each["count"], each["examples"]) for each in result["omitted"]] == [(1, ["doc"])]
     assert list(contents(port)) == [(0, b"a")]
 

@@ -1,0 +1,50 @@
+"""The entry in MODULE LIST, and the conversion from and to Redis' RDB format."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from twisted.plugin import IPlugin
+from zope.interface import implementer
+
+from hypercache.errors import CommandError
+from hypercache.interfaces import IModuleDeclaration, IRDBConverter
+from hypercache.json_documents.text import TYPE_NAME, compact
+from hypercache.resp.blobs import Blob
+
+_TEXT_ENCODING: Final = 3
+_TEXT_WITH_INDEX_ENCODING: Final = 2
+
+
+@implementer(IPlugin, IModuleDeclaration)
+class JSONModule:
+    """Tells clients that the commands of Redis 8.0 are available."""
+
+    name = "ReJSON"
+    version = 80000
+
+
+@implementer(IPlugin, IRDBConverter)
+class JSONConverter:
+    """Converts documents. Encoding 3 is one string of JSON text; encoding 2 has obsolete fields after it."""
+
+    name = type_name = TYPE_NAME
+
+    def from_rdb(self, encoding: int, items: Sequence[int | float | bytes]) -> Blob:
+        """Return the document in a module value. Raises ValueError for another encoding or invalid text."""
+        if encoding not in (_TEXT_ENCODING, _TEXT_WITH_INDEX_ENCODING):
+            raise ValueError(f"encoding {encoding} is not supported; copy the key with JSON.GET and JSON.SET")
+        if not items or not isinstance(items[0], bytes):
+            raise ValueError("it has no JSON text")
+        try:
+            text = compact(items[0])
+        except CommandError as error:
+            raise ValueError(error.line.removeprefix("ERR ")) from None
+        blob = Blob(TYPE_NAME)
+        blob.splice(0, 0, text)
+        return blob
+
+    def to_rdb(self, value: Blob) -> tuple[int, list[bytes]]:
+        """Return the encoding and the items of a document."""
+        return _TEXT_ENCODING, [value.read(0, len(value))]

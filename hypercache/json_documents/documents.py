@@ -1,0 +1,200 @@
+"""Reading and writing the blob of a document, and what the commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Raw
+
+from hypercache.errors import CommandError
+from hypercache.json_documents.paths import Path
+from hypercache.json_documents.selectors import Deadline, Match
+from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, encode_value
+from hypercache.resp.blobs import Blob, blob_changed, look_up_blob, memory_refusal, own_blob
+from hypercache.resp.replies import array, nil
+from hypercache.resp.table import Needs, command
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+ROOT: Final = Path(".")
+"""The default of an optional path."""
+
+NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
+
+SMALL_BYTES: Final = 1024
+"""No size limit may be lower than this. Such a document is also replaced as a whole."""
+
+TYPE_NAMES: Final = {
+    dict: "object",
+    list: "array",
+    str: "string",
+    int: "integer",
+    float: "number",
+    bool: "boolean",
+    type(None): "null",
+}
+
+_Function = Callable[["Session", list[bytes]], bytes]
+
+
+def json_command(name: str, arity: int, flags: str, summary: str, syntax: str, **more: Any) -> Callable[[_Function], Any]:
+    """Declare a JSON command. By default, its first argument is the key."""
+    options: dict[str, Any] = {"keys": (1, 1, 1), "complexity": "O(N) for N bytes in the document", **more}
+
+    def declare(function: _Function) -> Any:
+        @wraps(function)
+        def run(session: Session, args: list[bytes]) -> bytes:
+            try:
+                return function(session, args)
+            except (RecursionError, OverflowError):
+                # RESTORE accepts a blob that exceeds the limits for depth and numbers.
+                raise CommandError(DAMAGED) from None
+
+        return command(name, arity, flags, summary, group="json", belongs="json", needs=Needs.KEY, syntax=syntax, **options)(run)
+
+    return declare
+
+
+def arity_error(args: list[bytes]) -> CommandError:
+    """Return the error for a request with the wrong number of arguments."""
+    return CommandError(f"ERR wrong number of arguments for '{args[0].lower().decode()}' command")
+
+
+def no_path(path: Path, alternative: str = "") -> CommandError:
+    """Return the error for a legacy path without a suitable match."""
+    return CommandError(f"ERR Path '{path.jsonpath[:200]}' does not exist{alternative}")
+
+
+def check_size(session: Session, size: int, size_before: int = 0) -> None:
+    """Raise CommandError if a document may not grow to this size."""
+    if size <= SMALL_BYTES or size <= size_before:
+        return
+    if size > (maximum := session.settings.json.document_max):
+        raise CommandError(f"ERR the JSON document would have {size} bytes or more, and json.document_max is {maximum}")
+    if reason := memory_refusal(session, size, size_before):
+        raise CommandError(f"OOM {reason}")
+
+
+def _common_length(limit: int, is_equal: Callable[[int, int], bool]) -> int:
+    """Return the length of the longest equal range from 0, by bisection. Each byte is compared about once."""
+    low, high = 0, limit
+    while low < high:
+        middle = (low + high + 1) // 2
+        if is_equal(low, middle):
+            low = middle
+        else:
+            high = middle - 1
+    return low
+
+
+def write_text(session: Session, key: bytes, blob: Blob | None, text: bytes, event: str, old: bytes | None = None) -> None:
+    """Store a document whose size has been checked. Only the range that differs from the ``old`` text is written."""
+    if blob is None:
+        blob = Blob(TYPE_NAME)
+    size = len(blob)
+    if size <= SMALL_BYTES:
+        blob.splice(0, size, text)
+    else:
+        before, after = blob.read(0, size) if old is None else old, memoryview(text)
+        shorter, end = min(size, len(text)), len(text)
+        head = _common_length(shorter, lambda low, high: before.startswith(after[low:high], low))
+        tail = _common_length(shorter - head, lambda low, high: before.startswith(after[end - high : end - low], size - high))
+        blob.splice(head, size - head - tail, text[head : end - tail])
+    blob_changed(session, key, blob, event)
+
+
+def read_text(session: Session, key: bytes) -> bytes | None:
+    """Return a document's valid text, or None if the key is missing."""
+    blob = look_up_blob(session, key, TYPE_NAME)
+    if blob is None:
+        return None
+    text = blob.read(0, len(blob))
+    check_syntax(text)
+    return text
+
+
+def root_of(text: bytes) -> Match:
+    """Return the position of an undecoded document."""
+    return Match([Raw(text)], 0)
+
+
+def outermost(matches: Iterable[Match]) -> list[Match]:
+    """Return the distinct matches that are not inside another one."""
+    distinct = {(id(each.container), each.key): each for each in matches}
+    # By the id of a container: whether it is a match, or inside one.
+    is_covered: dict[int, bool] = {}
+
+    def is_inside(match: Match) -> bool:
+        parent = match.parent
+        if parent is None:
+            return False
+        if (known := is_covered.get(id(match.container))) is None:
+            known = is_covered[id(match.container)] = (id(parent.container), parent.key) in distinct or is_inside(parent)
+        return known
+
+    return [each for each in distinct.values() if not is_inside(each)]
+
+
+class Edit:
+    """A document that a command is changing. The store is unchanged until `save`, so an error leaves no partial result."""
+
+    def __init__(self, session: Session, key: bytes, deadline: Deadline | None = None) -> None:
+        self._session = session
+        self._key = key
+        self._blob = own_blob(session, key, TYPE_NAME)
+        self._stored = b"" if self._blob is None else self._blob.read(0, len(self._blob))
+        self.deadline = deadline or Deadline()
+        self.text = self._stored  # empty if there is no document
+        self.root = root_of(self.text)
+
+    def find(self, path: Path) -> list[Match]:
+        """Return the matches of a path. Raises CommandError if there is no document."""
+        if not self.text:
+            raise CommandError(NO_KEY)
+        self.root = root_of(self.text)
+        return path.matches(self.root, self.deadline)
+
+    def check_insertion(self, texts: list[bytes], depths: list[int]) -> None:
+        """Raise CommandError unless the document can hold the values once at each of the depths. Call it before copying them."""
+        deepest = max(depths, default=0)
+        for text in texts:
+            check_depth(text, deepest)
+        check_size(self._session, sum(map(len, texts)) * len(depths), len(self._stored))
+
+    def encode(self) -> None:
+        """Update `text` with the changes to the matches."""
+        self.text = encode_value(self.root.get())
+        check_size(self._session, len(self.text), len(self._stored))
+
+    def save(self, event: str) -> None:
+        """Store `text`."""
+        write_text(self._session, self._key, self._blob, self.text, event, self._stored)
+
+    def targets(self, path: Path, kinds: tuple[type, ...]) -> list[tuple[Match, Any] | None]:
+        """Return each match with its opened value, or None for another type. Changes to an array would move later matches."""
+        targets = [(each, value) if type(value := each.opened()) in kinds else None for each in self.find(path)]
+        if path.is_legacy and not any(targets):
+            name = "number" if int in kinds else TYPE_NAMES[kinds[0]]
+            raise no_path(path, f" or not {'an' if name == 'array' else 'a'} {name}")
+        return targets
+
+    def apply(self, targets: list[tuple[Match, Any] | None], change: Callable[[Match, Any], Any], event: str) -> list[Any]:
+        """Call ``change`` for each of the `targets`, save the document, and return the results. None stands for no change."""
+        results = []
+        for target in targets:
+            self.deadline.check()
+            results.append(target and change(*target))
+        if any(each is not None for each in results):
+            self.encode()
+            self.save(event)
+        return results
+
+
+def update_reply(session: Session, path: Path, results: list[Any], encode: Callable[[Any], bytes]) -> bytes:
+    """Encode the results of `Edit.apply`: all for a JSONPath, and the last for a legacy path."""
+    if path.is_legacy:
+        return next((encode(each) for each in reversed(results) if each is not None), nil(session.resp))
+    return array([nil(session.resp) if each is None else encode(each) for each in results])

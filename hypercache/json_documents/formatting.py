@@ -1,0 +1,78 @@
+"""Replies that contain values: JSON text with optional whitespace, and RESP."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.errors import CommandError
+from hypercache.json_documents.selectors import Deadline
+from hypercache.json_documents.text import encode_value
+from hypercache.resp.replies import array, bulk, integer, nil, simple
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+_TOKEN: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|\[\]|\{\}|[\[\]{},:]')
+_SIGNED_MAX: Final = (1 << 63) - 1
+
+
+class ReplyBudget:
+    """Limits the size of a reply and the time to build it. Overlapping matches can make it much larger than the document."""
+
+    def __init__(self, session: Session) -> None:
+        self.deadline = Deadline()
+        self._remaining = session.settings.resp.output_max
+
+    def spend(self, piece: bytes) -> bytes:
+        """Count a piece of the reply and return it. Raises CommandError at a limit."""
+        self._remaining -= len(piece)
+        if self._remaining < 0:
+            raise CommandError("ERR the reply would be larger than resp.output_max")
+        self.deadline.check()
+        return piece
+
+
+def json_array(values: Iterable[Any], budget: ReplyBudget) -> bytes:
+    """Return the text of an array of values."""
+    return b"[%b]" % b",".join([budget.spend(encode_value(each)) for each in values])
+
+
+def with_whitespace(text: bytes, indent: bytes, newline: bytes, space: bytes, budget: ReplyBudget) -> bytes:
+    """Apply the options INDENT, NEWLINE and SPACE of JSON.GET to compact text."""
+    depth = 0
+
+    def expand(found: re.Match[bytes]) -> bytes:
+        nonlocal depth
+        token = found[0]
+        if len(token) > 1:
+            return token
+        if token == b":":
+            return token + budget.spend(space)
+        depth += (token in b"[{") - (token in b"]}")
+        line_break = budget.spend(newline + indent * depth)
+        return line_break + token if token in b"]}" else token + line_break
+
+    return _TOKEN.sub(expand, text)
+
+
+def number_reply(resp: int, number: float) -> bytes:
+    """Encode a number. A double has the same digits as in the document."""
+    if type(number) is int and -_SIGNED_MAX - 1 <= number <= _SIGNED_MAX:
+        return integer(number)
+    digits = encode_value(number).removesuffix(b".0")
+    return bulk(digits) if resp == 2 else b",%b\r\n" % digits
+
+
+def value_reply(resp: int, value: Any, budget: ReplyBudget) -> bytes:
+    """Encode a decoded value as JSON.RESP does."""
+    kind = type(value)
+    if kind is dict:
+        members = ((budget.spend(bulk(name.encode())), value_reply(resp, child, budget)) for name, child in value.items())
+        return array([budget.spend(simple(b"{")), *(each for member in members for each in member)])
+    if kind is list:
+        return array([budget.spend(simple(b"[")), *(value_reply(resp, child, budget) for child in value)])
+    if kind is bool:
+        return budget.spend(simple(encode_value(value)))
+    return budget.spend(nil(resp) if value is None else bulk(value.encode()) if kind is str else number_reply(resp, value))

@@ -1,0 +1,171 @@
+"""The commands that change numbers, strings, Booleans and arrays. They skip matches of other types."""
+
+from __future__ import annotations
+
+import math
+import operator
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Raw
+
+from hypercache.errors import CommandError
+from hypercache.json_documents.documents import ROOT, Edit, arity_error, json_command, update_reply
+from hypercache.json_documents.formatting import number_reply
+from hypercache.json_documents.paths import compile_path
+from hypercache.json_documents.selectors import Match
+from hypercache.json_documents.text import INTEGERS, compact, decode_document, encode_value
+from hypercache.resp.arguments import parse_int
+from hypercache.resp.replies import array, bulk, integer, nil
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+_NOT_A_NUMBER: Final = "ERR result is not a number"
+_INTEGER_BITS: Final = 64
+
+
+def _power(base: float, exponent: float) -> Any:
+    if type(base) is int and type(exponent) is int and exponent >= 0:
+        # Any higher exponent overflows too, unless the base is 0, 1 or -1.
+        return base ** min(exponent, _INTEGER_BITS + exponent % 2)
+    return math.pow(base, exponent)
+
+
+def _calculate(session: Session, args: list[bytes], operation: Callable[[Any, Any], Any], event: str) -> bytes:
+    """Reply with the new values: as JSON text in RESP2, and as an array in RESP3. Two integers yield an integer."""
+    path, operand = compile_path(args[2]), decode_document(compact(args[3]))
+    if type(operand) not in (int, float):
+        raise CommandError("ERR bad input number")
+
+    def change(match: Match, number: float) -> Any:
+        try:
+            result = operation(number, operand)
+        except (OverflowError, ValueError):
+            raise CommandError(_NOT_A_NUMBER) from None
+        if type(result) is int and result not in INTEGERS:
+            raise CommandError("ERR numeric overflow")
+        if not math.isfinite(result):
+            raise CommandError(_NOT_A_NUMBER)
+        match.set(result)
+        return result
+
+    edit = Edit(session, args[1])
+    results = edit.apply(edit.targets(path, (int, float)), change, event)
+    if session.resp == 3:
+        return array([nil(3) if each is None else number_reply(3, each) for each in results])
+    return (
+        update_reply(session, path, results, lambda each: bulk(encode_value(each)))
+        if path.is_legacy
+        else bulk(encode_value(results))
+    )
+
+
+@json_command("json.numincrby", 4, "write", "Increments numbers.", "&key path %value")
+def json_numincrby(session: Session, args: list[bytes]) -> bytes:
+    """Add to each number."""
+    return _calculate(session, args, operator.add, "json.numincrby")
+
+
+@json_command("json.nummultby", 4, "write", "Multiplies numbers.", "&key path %value")
+def json_nummultby(session: Session, args: list[bytes]) -> bytes:
+    """Multiply each number."""
+    return _calculate(session, args, operator.mul, "json.nummultby")
+
+
+@json_command("json.numpowby", 4, "write", "Raises numbers to a power.", "&key path %value")
+def json_numpowby(session: Session, args: list[bytes]) -> bytes:
+    """Raise each number to a power."""
+    return _calculate(session, args, _power, "json.numpowby")
+
+
+@json_command("json.toggle", 3, "write", "Negates Booleans.", "&key path", since="2.0.0")
+def json_toggle(session: Session, args: list[bytes]) -> bytes:
+    """Reply with the new values: 1 or 0 for a JSONPath, and JSON text for a legacy path."""
+
+    def change(match: Match, value: bool) -> bool:
+        match.set(not value)
+        return not value
+
+    path, edit = compile_path(args[2]), Edit(session, args[1])
+    results = edit.apply(edit.targets(path, (bool,)), change, "json.toggle")
+    return update_reply(session, path, results, lambda each: bulk(encode_value(each)) if path.is_legacy else integer(each))
+
+
+@json_command("json.strappend", -3, "write denyoom", "Appends to strings.", "&key [path] value")
+def json_strappend(session: Session, args: list[bytes]) -> bytes:
+    """Reply with the new lengths in bytes."""
+    if len(args) > 4:
+        raise arity_error(args)
+    path, text = compile_path(args[2]) if len(args) > 3 else ROOT, compact(args[-1])
+    suffix = decode_document(text)
+    if type(suffix) is not str:
+        raise CommandError("WRONGTYPE wrong type of value - expected a JSON string, in double quotes")
+
+    def change(match: Match, value: str) -> int:
+        match.set(value + suffix)
+        return len(match.get().encode())
+
+    edit = Edit(session, args[1])
+    targets = edit.targets(path, (str,))
+    edit.check_insertion([text], [0 for each in targets if each])
+    return update_reply(session, path, edit.apply(targets, change, "json.strappend"), integer)
+
+
+def _insert(session: Session, args: list[bytes], index: int | None, values: list[bytes], event: str) -> bytes:
+    """Insert values before an index, or append them. Reply with the new lengths."""
+    path, texts = compile_path(args[2]), list(map(compact, values))
+    inserted = list(map(Raw, texts))
+
+    def change(match: Match, elements: list[Any]) -> int:
+        position = len(elements) if index is None else index
+        if abs(position) > len(elements):
+            raise CommandError("ERR index out of bounds")
+        elements[position:position] = inserted
+        return len(elements)
+
+    edit = Edit(session, args[1])
+    targets = edit.targets(path, (list,))
+    edit.check_insertion(texts, [each[0].depth + 1 for each in targets if each])
+    return update_reply(session, path, edit.apply(targets, change, event), integer)
+
+
+@json_command("json.arrappend", -4, "write denyoom", "Appends values to arrays.", "&key path value...")
+def json_arrappend(session: Session, args: list[bytes]) -> bytes:
+    """Reply with the new lengths."""
+    return _insert(session, args, None, args[3:], "json.arrappend")
+
+
+@json_command("json.arrinsert", -5, "write denyoom", "Inserts values into arrays.", "&key path #index value...")
+def json_arrinsert(session: Session, args: list[bytes]) -> bytes:
+    """Reply with the new lengths."""
+    return _insert(session, args, parse_int(args[3]), args[4:], "json.arrinsert")
+
+
+@json_command("json.arrpop", -2, "write", "Removes and returns an element of arrays.", "&key [location={path [#index]}]")
+def json_arrpop(session: Session, args: list[bytes]) -> bytes:
+    """Reply with JSON text, or nil for an empty array. An index outside of the array stands for the nearest end."""
+    if len(args) > 4:
+        raise arity_error(args)
+    path = compile_path(args[2]) if len(args) > 2 else ROOT
+    index = parse_int(args[3]) if len(args) > 3 else -1
+
+    def change(match: Match, elements: list[Any]) -> bytes | None:
+        return encode_value(elements.pop(max(-len(elements), min(index, len(elements) - 1)))) if elements else None
+
+    edit = Edit(session, args[1])
+    return update_reply(session, path, edit.apply(edit.targets(path, (list,)), change, "json.arrpop"), bulk)
+
+
+@json_command("json.arrtrim", 5, "write", "Trims arrays to a range.", "&key path #start #stop")
+def json_arrtrim(session: Session, args: list[bytes]) -> bytes:
+    """The range includes ``stop``. Reply with the new lengths."""
+    path, start, stop = compile_path(args[2]), parse_int(args[3]), parse_int(args[4])
+
+    def change(match: Match, elements: list[Any]) -> int:
+        last = stop if stop >= 0 else max(0, len(elements) + stop)
+        elements[:] = elements[start : last + 1]
+        return len(elements)
+
+    edit = Edit(session, args[1])
+    return update_reply(session, path, edit.apply(edit.targets(path, (list,)), change, "json.arrtrim"), integer)
