@@ -56,12 +56,7 @@ if TYPE_CHECKING:
     from hypercache.resp.stats.tracing import CommandTracer
     from hypercache.resp.topology import Topology
 
-_PYTHON_FEATURES: Final = frozenset(
-    (
-        "METADATA",
-        "BACKUPS",
-    )
-)
+_PYTHON_FEATURES: Final = frozenset(("BACKUPS", "METADATA", "SPLICES"))
 """The features that no compiled command needs."""
 
 
