@@ -668,6 +668,8 @@ METADATA_VALUE_MAX_BYTES: Final = 256 * KIB
 METADATA_ENTRIES_MAX_COUNT: Final = 1024
 METADATA_MAX_BYTES: Final = 32 * MIB
 METADATA_ENTRY_OVERHEAD_BYTES: Final = 1 * KIB
+# How often a script that has flushed a store checks whether the store's metadata is deleted.
+SCRIPT_POLL_SECONDS: Final = 0.001
 # How long a change of metadata waits for members to report the plug-in, before it is refused.
 METADATA_REPORT_SECONDS: Final = 2.0
 MEMBER_TEXT_MAX_BYTES: Final = 255

@@ -64,6 +64,7 @@ class ClusterMetadata:
         self._recovered = {} if recovered is None else _at_level(recovered, is_raft=False)
         self._current: Mapping[tuple[str, str], PluginMetadata] = self._recovered
         self._is_replaying = True
+        self._reports_due_at = 0.0  # by this time, the members have reported their plug-ins
         self._missing: set[str] = set()  # the plug-ins whose absence has been logged
 
     def entries(self, store: str, plugin: str) -> Mapping[bytes, bytes]:
@@ -77,6 +78,9 @@ class ClusterMetadata:
 
     def changed(self, before: ControlState, after: ControlState) -> None:
         """Apply a new cluster state (`ClusterMachine.on_control`)."""
+        if before.members is not after.members or before.feature_level != after.feature_level:
+            # A member reports shortly after it has started, or after the feature level has risen.
+            self._reports_due_at = self._clock.seconds() + METADATA_REPORT_SECONDS
         if before.metadata is after.metadata and not self._is_replaying:
             return
         self._is_replaying = self._is_replaying and not self._is_replayed(after)
@@ -102,8 +106,7 @@ class ClusterMetadata:
             return [] if value is None else members_without(state, plugin)
 
         def await_reports() -> None:
-            # A member reports its plug-ins shortly after it has started, or after the feature level has risen.
-            self._waiters.when(lambda state: not lacking(state), propose, METADATA_REPORT_SECONDS)
+            self._waiters.when(lambda state: not lacking(state), propose, self._reports_due_at - self._clock.seconds())
 
         def propose() -> None:
             state = self._waiters.state()

@@ -120,7 +120,7 @@ class Session:
         # Holds back all further output until the returned function is called; None if the session has no connection of its own.
         self.hold_output: Callable[[], Callable[[], None]] | None = None
         self.holds = 0  # how many of those functions have not been called yet
-        # Without `hold_output`, what the reply to the current transaction or script waits for after a flush in it.
+        # Without `hold_output`, what the reply to the current transaction waits for after a flush in it.
         self.metadata_flush: Deferred[bytes] | None = None
         # CLIENT TRACKING state; None if tracking is off.
         self.tracking: Tracking | None = None

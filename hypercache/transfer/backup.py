@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 _STORE_OPTIONS: Final = (b"level", b"replicas", b"maxmemory", b"eviction", b"ttl", b"conflict", b"resolver", b"sharding")
 _CLEAR_USER: Final = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
 _NUMBERED: Final = re.compile(r"default|db\d+")
-_METADATA_ENTRIES: Final = "plug-in metadata entries"
+_METADATA_ENTRIES: Final = "metadata entries"
 _MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
 
 

@@ -136,9 +136,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
 
     if not any(entry.runs_script for entry in entries):
         return reply_after_nested_flush(session, args, run())
-    if fetch(session, args, map(unwrap_request, requests)):
-        return None
-    return reply_after_nested_flush(session, args, session.server.scheduler.run(session, run))
+    return None if fetch(session, args, map(unwrap_request, requests)) else session.server.scheduler.run(session, run)
 
 
 def _holds(session: Session, name: bytes, key: bytes, mark: bytes) -> bool:

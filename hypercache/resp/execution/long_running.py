@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from greenlet import getcurrent, greenlet
 
 from hypercache.errors import CommandError
-from hypercache.limits import SCRIPT_FIRST_SLICE_SECONDS, SCRIPT_SLICE_SECONDS
+from hypercache.limits import SCRIPT_FIRST_SLICE_SECONDS, SCRIPT_POLL_SECONDS, SCRIPT_SLICE_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.replies import error
@@ -52,6 +52,7 @@ class ScriptScheduler:
         self._began_ms = 0
         self._slice_end = 0.0
         self._suspended_at = 0.0
+        self._pause = 0.0  # seconds until suspended work resumes
         self._greenlet: Any = None
         self._suspended_session: Session | None = None
         self._resumption: Any = None
@@ -93,7 +94,7 @@ class ScriptScheduler:
         """Record that the work is suspended, and defer its reply through `Session.later`."""
         self._began_ms, self._suspended_at = session.keyspace.now_ms, self._clock.seconds()
         self._set_suspended(suspended=True)
-        self._resumption = self._clock.callLater(0, self._resume)
+        self._resumption = self._clock.callLater(self._pause, self._resume)
         self._suspended_session, session.later = session, self._wait
 
     def has_suspended(self, session: Session) -> bool:
@@ -137,6 +138,13 @@ class ScriptScheduler:
             self._greenlet.parent.switch(LEFT)
             self._slice_end = self._clock.seconds() + SCRIPT_SLICE_SECONDS
 
+    def wait_until(self, is_done: Callable[[], object]) -> None:
+        """Keep the work suspended until a condition is met. The work calls this, and the condition must have its own timeout."""
+        self._pause = SCRIPT_POLL_SECONDS
+        while not is_done():
+            self._greenlet.parent.switch(LEFT)
+        self._pause = 0.0
+
     @property
     def in_greenlet(self) -> bool:
         """Whether the caller is running inside the work's greenlet."""
@@ -161,7 +169,7 @@ class ScriptScheduler:
         result = self._greenlet.switch(None)
         keyspace.advance(now_ms)
         if result is LEFT:
-            self._resumption = self._clock.callLater(0, self._resume)
+            self._resumption = self._clock.callLater(self._pause, self._resume)
             self._server.admission.busy_primaries.script_continues()
             return
         self._server.admission.busy_primaries.script_ended()

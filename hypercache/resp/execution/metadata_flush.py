@@ -41,7 +41,7 @@ def flush_metadata(session: Session, names: list[str], done: Callable[[bytes], N
 def reply_after_flush(session: Session, request: list[bytes], stores: Iterable[StoreLike]) -> bytes | None:
     """Delete the entries of stores that a command has just flushed, and return what the command must return.
 
-    A transaction or script cannot wait, so the reply to it as a whole waits instead, and a failure is only logged.
+    A script is suspended meanwhile. A transaction cannot wait, so the reply to EXEC waits instead, and a failure is only logged.
     """
     names = flushable_names(session, stores)
     if not names:
@@ -49,20 +49,24 @@ def reply_after_flush(session: Session, request: list[bytes], stores: Iterable[S
     if session.current_request is request:
         session.later = partial(flush_metadata, session, names)
         return None
-    script = session.server.scripting.running if session.scripted else None
-    client, flushed = session if script is None else script.caller, _flush(session, names)
-    if client.hold_output is None:
-        client.metadata_flush = flushed
+    flushed, scheduler = _flush(session, names), session.server.scheduler
+    if scheduler.in_greenlet:
+        replies: list[bytes] = []
+        flushed.addCallback(replies.append)
+        scheduler.wait_until(lambda: replies)
+        return replies[0]
+    if session.hold_output is None:
+        session.metadata_flush = flushed
     else:
-        release = client.hold_output()
+        release = session.hold_output()
         flushed.addCallback(lambda _: release())
     return OK
 
 
-def reply_after_nested_flush(session: Session, request: list[bytes], reply: bytes | None) -> bytes | None:
-    """Return what a forwarded transaction or script must return, so that its reply waits for `Session.metadata_flush`."""
+def reply_after_nested_flush(session: Session, request: list[bytes], reply: bytes) -> bytes | None:
+    """Return what a forwarded transaction must return, so that its reply waits for `Session.metadata_flush`."""
     flushed = session.metadata_flush
-    if flushed is None or reply is None or session.current_request is not request:
+    if flushed is None or session.current_request is not request:
         return reply
 
     def start(done: Callable[[bytes], None]) -> None:

@@ -19,7 +19,6 @@ from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_s
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.execution.internal_request import needs_declared_keys
-from hypercache.resp.execution.metadata_flush import reply_after_nested_flush
 from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
@@ -158,7 +157,7 @@ class Scripting:
             session.later = draft
             return None
         run = self._start_run(session, script, request, reads_only=reads_only)
-        return reply_after_nested_flush(session, request, self._server.scheduler.run(session, lambda: self._perform(session, run)))
+        return self._server.scheduler.run(session, lambda: self._perform(session, run))
 
     def attempt(
         self,
