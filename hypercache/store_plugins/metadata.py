@@ -26,13 +26,13 @@ class IClusterMetadata(Interface):
 
     entries = Attribute("Mapping[bytes, bytes]: a read-only snapshot of this node's entries, sorted by name.")
 
-    def compare_and_set(name, expected, value):  # noqa: N805
+    def compare_and_set(name: bytes, expected: bytes | None, value: bytes | None) -> Deferred[bool]:  # noqa: N805
         """Change an entry if it has the expected value.
 
         Args:
-            name: bytes.
-            expected: the current value as bytes, or None if the entry must not exist.
-            value: the new value as bytes, or None to delete the entry.
+            name: the entry's name.
+            expected: the current value, or None if the entry must not exist.
+            value: the new value, or None to delete the entry.
 
         Returns:
             A Deferred of True once every serving node has called `hypercache.interfaces.IMetadataObserver.metadata_changed`, or of

@@ -379,7 +379,7 @@ def _write_metadata(source: Connection, stores: list[int | str], writer: RdbWrit
 
 def _metadata_in(field: Field) -> list[bytes]:
     """Return the store, plug-in, name and value in a `METADATA_FIELD`."""
-    return CommandParser().parse(field.value)[0]
+    return list(CommandParser().parse(field.value)[0])
 
 
 def _store_of(metadata: list[bytes]) -> str:

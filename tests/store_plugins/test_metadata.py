@@ -306,3 +306,13 @@ def test_swapdb_leaves_the_entries_with_the_database_number(net: Network) -> Non
     change(nodes[0], None, b"v")
     assert Client(nodes[0]).ask("SWAPDB", 0, 1) == b"OK"
     assert (entries(nodes), entries(nodes, "db1")) == ([ENTRY], [{}])
+
+
+def test_the_flush_of_a_raft_store_still_counts_after_a_restart(net: Network) -> None:
+    (node,) = with_entries(net, 1, "LEVEL raft")
+    assert flush(Client(node, 1), "FLUSHDB")
+    assert change(node, None, b"new", store="s") is True
+    node.kill()
+    node = start(net, 1)
+    assert Client(node, "s").ask("DBSIZE") == 0
+    assert state(node, "s").seen[-1] == {b"n": b"new"}

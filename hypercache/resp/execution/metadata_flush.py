@@ -78,8 +78,7 @@ def reply_after_nested_flush(session: Session, request: list[bytes], reply: byte
 
 def _flush(session: Session, names: list[str]) -> Deferred[bytes]:
     def failed(failure: Failure) -> bytes:
-        failure.trap(CommandError)
-        assert isinstance(failure.value, CommandError)
+        assert isinstance(failure.value, CommandError), "a change of metadata has no other failures"
         cause = failure.value.line
         return error(f"ERR the keys are deleted, but plug-in metadata such as index definitions may remain: {cause}")
 
