@@ -64,6 +64,38 @@ class IRESPCommand(Interface):
         """
 
 
+class IAsyncCommand(IRESPCommand):
+    """A command that may take long or wait. `hypercache.resp.table.command` declares one for a generator function.
+
+    It runs at the primary of its keys; without keys on the client's node, or with ``cluster_wide`` on a cache node. It reads
+    ``session.store`` and writes only through `hypercache.resp.shares.call`. Other commands run whenever it yields.
+    """
+
+    timeout = Attribute("float: the seconds after which it is cancelled.")
+
+    def function(session, arguments):  # noqa: N805
+        """Return a generator that returns the encoded reply, or raises CommandError.
+
+        It may yield None, a function to run in a thread, or a Deferred. It gets their result, or their exception is raised in it.
+        A timeout or a disconnect cancels the Deferred and closes the generator.
+
+        In a transaction or a script it runs to completion. A Deferred without a result is cancelled, and raises CommandError.
+        """
+
+
+class IScatterGatherCommand(IAsyncCommand):
+    """A command without keys that queries all slots of a store. `hypercache.resp.shares.gather_command` declares one."""
+
+    def function(session, arguments):  # noqa: N805
+        """Return the first `hypercache.resp.shares.Shares`, or a reply. This runs on the client's node, which may be a proxy.
+
+        The primaries run its `hypercache.resp.shares.share_query`, so that each slot is answered exactly once. Its ``join`` gets
+        all replies, and returns the reply or the next ``Shares``. If one primary fails, the client gets that error.
+
+        This function and ``join`` may be generators, as for `IAsyncCommand`. Both run again if slots move, so they must not write.
+        """
+
+
 class IAuthProvider(Interface):
     """Authenticates this node to its peers, and its peers to this node. A node has one provider."""
 

@@ -51,6 +51,12 @@ OUTPUT_TURN_PAUSE_SECONDS: Final = 0.0005
 # An incremental command runs for this long at a time; other clients are served in between.
 STEP_SECONDS: Final = 0.001
 STEP_PAUSE_SECONDS: Final = 0.001
+# A time slice also ends after this many steps, because a simulated clock stands still meanwhile.
+STEPS_PER_SLICE_MAX_COUNT: Final = 20_000
+# An asynchronous plug-in command is cancelled after this long, unless it declares another timeout.
+ASYNC_COMMAND_TIMEOUT_SECONDS: Final = 30.0
+# A command that a plug-in calls is retried at this interval while CLIENT PAUSE or a script holds it back.
+NESTED_REQUEST_POLL_SECONDS: Final = 0.02
 # Up to this much of a large string is processed on the event loop; more goes to a thread.
 WORK_AT_ONCE_BYTES: Final = 512 * KIB
 OUTPUT_STALL_SECONDS: Final = 60.0

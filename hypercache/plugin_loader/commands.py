@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import inspect
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
+from hypercache.plugin_loader.async_commands import AsyncCommand
+from hypercache.plugin_loader.generators import contained_walk, internal_error
+from hypercache.plugin_loader.replies import FAILURES, TYPE_BYTES, ReplyCheck, describe
 from hypercache.plugin_loader.stores import RestrictedStore, level_of
-from hypercache.resp.execution.call import INTERNAL_ERROR_LINE
 from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import Pieces, error
@@ -25,12 +24,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command
-
-_log = Logger()
-_TYPE_BYTES: Final = b"+-:$*_#,(!=%|~>"
-"""The first byte of each RESP2 and RESP3 reply."""
-_FAILURES: Final = (Exception, SystemExit)
+    from hypercache.resp.table import Command, Walk
 
 _FALLBACKS: Final[Mapping[str, object]] = {
     "find_keys": (),
@@ -52,6 +46,8 @@ def checked_command(command: Command) -> Command:
     changes: dict[str, Any] = {name: _falling_back(function, _FALLBACKS[name]) for name, function in inspectors.items()}
     if command.joiner is not None:
         changes["joiner"] = partial(_merge, command, "joiner", command.joiner)
+    if command.steps is not None:
+        changes["steps"] = _checked_steps(command, command.steps)
     if command.shares is not None:
         changes["shares"] = partial(_first_shares, command, command.shares)
     if (blocks := command.blocks) is not None:
@@ -59,9 +55,8 @@ def checked_command(command: Command) -> Command:
         changes["blocks"] = msgspec.structs.replace(blocks, seconds=_falling_back(blocks.seconds, None), settle=settle)
     # The function calls `wants` itself.
     inspectors.pop("wants", None)
-    return msgspec.structs.replace(
-        command, function=_checked(command, tuple(inspectors.values())), subcommands=subcommands, **changes
-    )
+    function = (AsyncCommand if command.is_async else _checked)(command, tuple(inspectors.values()))
+    return msgspec.structs.replace(command, function=function, subcommands=subcommands, **changes)
 
 
 def _may_lack_keys(command: Command) -> bool:
@@ -86,7 +81,7 @@ def _typed(name: str, function: Callable[[Sequence[bytes]], Any]) -> Callable[[S
     def call(request: Sequence[bytes]) -> Any:
         result = function(request) or kind()
         if kind is str and not isinstance(result, str):
-            raise TypeError(f"{name} returned {_describe(result)} instead of a string")
+            raise TypeError(f"{name} returned {describe(result)} instead of a string")
         return kind(result)
 
     return call
@@ -96,7 +91,7 @@ def _falling_back(function: Callable[..., Any], fallback: object) -> Callable[[S
     def call(request: Sequence[bytes]) -> Any:
         try:
             return function(request)
-        except _FAILURES:
+        except FAILURES:
             return fallback
 
     return call
@@ -115,9 +110,9 @@ def _merge(command: Command, name: str, function: Callable[..., Any], *arguments
         return msgspec.structs.replace(reply, join=partial(_merge, command, name, reply.join))
     if isinstance(reply, list) and reply and all(isinstance(each, bytes | bytearray | memoryview) for each in reply):
         return Pieces(reply)
-    if isinstance(reply, bytes) and reply.endswith(b"\r\n") and reply[0] in _TYPE_BYTES:
+    if isinstance(reply, bytes) and reply.endswith(b"\r\n") and reply[0] in TYPE_BYTES:
         return reply
-    return error(f"ERR the {name} of plug-in command '{command.name}' returned {_describe(reply)} instead of an encoded reply")
+    return error(f"ERR the {name} of plug-in command '{command.name}' returned {describe(reply)} instead of an encoded reply")
 
 
 def _first_shares(command: Command, function: Callable[..., Any], session: Session, args: list[bytes]) -> Shares:
@@ -144,62 +139,67 @@ def _restricted(command: Command, store: Any, args: list[bytes]) -> Any:
 
 def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], Any]]) -> Callable[[Session, list[bytes]], Any]:
     function: Callable[[Session, list[bytes]], object] = command.function
-    was_logged = False
+    check = ReplyCheck(command.name)
 
     def call(session: Session, args: list[bytes]) -> object:
         store = view = session.store
         try:
             for inspect_request in inspectors:
                 inspect_request(args)
-            if store.level != ASYNC or store.log is not None or store.guard is not None:
+            if not _accepts_any_write(store):
                 session.store = view = _restricted(command, store, args)
             return function(session, args)
-        except _FAILURES as failure:
+        except FAILURES as failure:
             if "write" in command.flags:
                 # The command may have modified a value without storing it.
-                with suppress(*_FAILURES):
+                with suppress(*FAILURES):
                     for i in key_positions(command, args):
                         store.revert(args[i])
             if isinstance(failure, CommandError):
                 raise
             session.later = None
-            session.server.process.report_failure(
-                command.name, failure if isinstance(failure, Exception) else RuntimeError(repr(failure))
-            )
-            raise CommandError(f"{INTERNAL_ERROR_LINE} (plug-in command '{command.name}')") from None
+            raise internal_error(command.name, session, failure) from None
         finally:
             if session.store is view:
                 session.store = store
 
     def run(session: Session, args: list[bytes]) -> object:
-        nonlocal was_logged
         reply = call(session, args)
-        if isinstance(reply, bytes | bytearray | memoryview):
-            reply = bytes(reply)
-            # An empty reply is for a command that has pushed its reply, or closes the connection.
-            if (reply.endswith(b"\r\n") and reply[0] in _TYPE_BYTES) or (not reply and (command.channels or session.closing)):
-                return reply
-        elif reply is None:
-            if session.later is not None:
-                return None
-        elif isinstance(reply, list) and reply and all(type(each) is bytes for each in reply):
-            if reply[0][:1] in _TYPE_BYTES and reply[-1].endswith(b"\n"):
-                return Pieces(reply)
-        elif inspect.iscoroutine(reply):
-            reply.close()
-        session.later = None
-        problem = f"plug-in command '{command.name}' returned {_describe(reply)}"
-        if not was_logged:
-            was_logged = True
-            _log.error("{problem}; it must return a reply encoded with hypercache.resp.replies", problem=problem)
-        raise CommandError(f"ERR {problem} instead of an encoded reply")
+        if reply is None and session.later is not None:
+            return None
+        # An empty reply is for a command that has pushed its reply, or closes the connection.
+        if isinstance(reply, bytes | bytearray | memoryview) and not reply and (command.channels or session.closing):
+            return b""
+        try:
+            return check(reply)
+        except CommandError:
+            session.later = None
+            raise
 
     return run
 
 
-def _describe(reply: object) -> str:
-    if reply is None:
-        return "None"
-    if isinstance(reply, Deferred) or inspect.iscoroutine(reply):
-        return f"a {type(reply).__name__} (commands are synchronous)"
-    return "bytes that are not RESP" if type(reply) is bytes else f"a value of type {type(reply).__name__}"
+def _checked_steps(command: Command, steps: Callable[[Session, list[bytes]], Walk]) -> Callable[[Session, list[bytes]], Walk]:
+    """Contain the `Command.steps` of a command that also has a synchronous function. They run on the client's node."""
+    check = ReplyCheck(command.name)
+
+    def walk(session: Session, args: list[bytes]) -> Walk:
+        store = session.store
+        # The reply to a write without keys waits for all keys.
+        is_free = ("write" in command.flags and not command.has_keys) or _accepts_any_write(store)
+        view = store if is_free else _restricted(command, store, args)
+
+        def step(resume: Callable[[], Any]) -> Any:
+            session.store = view
+            try:
+                return resume()
+            finally:
+                session.store = store
+
+        return check((yield from contained_walk(command.name, session, partial(steps, session, args), step)))
+
+    return walk
+
+
+def _accepts_any_write(store: Any) -> bool:
+    return store.level == ASYNC and store.log is None and store.guard is None

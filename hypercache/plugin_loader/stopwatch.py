@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import time
+from functools import partial
+from inspect import isgenerator
+from operator import call
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -12,6 +15,8 @@ from zope.interface.interface import Method
 
 from hypercache.interfaces import IConflictResolver, IEvictionPolicy
 from hypercache.limits import PLUGIN_SLOW_SECONDS, REPORTS_SECONDS
+from hypercache.plugin_loader.generators import relayed
+from hypercache.resp.table import Shares
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -68,7 +73,19 @@ class Stopwatch:
 
     def _command(self, command: Command) -> Command:
         subcommands = {name: self._command(each) for name, each in command.subcommands.items()}
-        return msgspec.structs.replace(command, function=self._timed(command.name, command.function), subcommands=subcommands)
+        function = (self._timed_steps if command.is_async else self._timed)(command.name, command.function)
+        steps = command.steps and self._timed_steps(command.name, command.steps)
+        return msgspec.structs.replace(command, function=function, steps=steps, subcommands=subcommands)
+
+    def _timed_steps(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Time a function, each step of a generator that it returns, and the ``join`` of a resulting `Shares`."""
+        timed = self._timed(name, function)
+        return lambda *arguments: self._timed_result(name, timed(*arguments))
+
+    def _timed_result(self, name: str, result: Any) -> Any:
+        if isinstance(result, Shares):
+            return msgspec.structs.replace(result, join=self._timed_steps(name, result.join))
+        return relayed(result, self._timed(name, call), partial(self._timed_result, name)) if isgenerator(result) else result
 
     def _timed(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         timer = self._timer

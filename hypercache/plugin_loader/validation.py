@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from zope.interface.exceptions import Invalid
@@ -12,6 +13,7 @@ from hypercache.changes.version_vectors import LaterStamp
 from hypercache.cluster_state.definitions import is_resolver_name
 from hypercache.errors import PluginError, SchemaError
 from hypercache.interfaces import (
+    IAsyncCommand,
     IAuthProviderFactory,
     IConflictResolver,
     IEvictionPolicy,
@@ -21,6 +23,7 @@ from hypercache.interfaces import (
     IModuleDeclaration,
     IRDBConverter,
     IRESPCommand,
+    IScatterGatherCommand,
     IStorageBackendFactory,
     IStorePluginFactory,
 )
@@ -29,7 +32,7 @@ from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.layers.rate import RateFactory
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.resp import built_in_commands
-from hypercache.resp.table import Command, Needs
+from hypercache.resp.table import Command, Needs, default_timeout
 from hypercache.storage_tier.backends.registry import built_in_backends
 from hypercache.store import built_in_policies
 from hypercache.store.eviction import REDIS_NAMES
@@ -169,9 +172,16 @@ class Admission:
                 all(isinstance(each, Needs) for each in needs),
                 f"its needs must be members of hypercache.resp.table.Needs: {needs!r}",
             )
-            _require(not (plugin.shares and keys[0]), "it applies to a whole store, but names keys")
-            return plugin
-        return Command(name, plugin.function, arity, frozenset(flags), keys, *texts)
+            entry = plugin
+        else:
+            timeout = plugin.timeout if IAsyncCommand.providedBy(plugin) else default_timeout(plugin.function)
+            shares = plugin.function if IScatterGatherCommand.providedBy(plugin) else None
+            entry = Command(name, plugin.function, arity, frozenset(flags), keys, *texts, shares=shares, timeout=timeout)
+        _require(not (entry.shares and keys[0]), "it applies to a whole store, but names keys")
+        for each in (entry, *entry.subcommands.values()):
+            if each.is_async or IAsyncCommand.providedBy(plugin):
+                _check_async(each)
+        return entry
 
     def _accept(self, plugin: Any) -> Any:
         return plugin
@@ -201,6 +211,14 @@ class Admission:
             value = getattr(policy, flag)
             _require(isinstance(value, bool), f"its {flag} must be True or False, not {value!r}")
         return policy
+
+
+def _check_async(entry: Command) -> None:
+    timeout = entry.timeout
+    _require(isinstance(timeout, int | float) and 0 < timeout < inf, f"its timeout must be a positive number, not {timeout!r}")
+    others = [name for name in ("steps", "blocks", "answers_later", "runs_script", "flushes") if getattr(entry, name)]
+    _require(not others, f"an asynchronous command cannot declare {', '.join(others)}")
+    _require(not (entry.shares and entry.touches_session), "a scatter/gather command needs the flag readonly or write")
 
 
 def violation(interface: Any, error: Invalid) -> str:

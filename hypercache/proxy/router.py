@@ -178,7 +178,7 @@ class ProxyRouter(Router):
             if slot < 0:
                 if view.unsharded:
                     to_primaries.setdefault(primaries[0], []).append(task)
-                elif entry.runs_script and not key_positions(entry, request):
+                elif (entry.runs_script or entry.cluster_wide) and not key_positions(entry, request):
                     self._any_node.send(session, [task])
                 elif may_split(entry, request):
                     self._spread(session, task, primaries, [], to_primaries)

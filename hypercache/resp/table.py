@@ -6,14 +6,16 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from copy import copy
 from enum import IntEnum
 from functools import wraps
+from inspect import isgeneratorfunction
 from types import ModuleType
 from typing import Any, Final, Literal
 
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
-from hypercache.resp.metadata.traits import MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
+from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
@@ -25,8 +27,11 @@ It receives the session and the arguments, starting with the command name. It re
 deferred through `Session.later`. It raises CommandError to reply with an error.
 """
 
-Walk = Generator[Callable[[], Any] | None, Any, bytes | Pieces]
+Walk = Generator[Any, Any, bytes | Pieces]
 """A generator that runs a command incrementally (`hypercache.resp.execution.incremental`)."""
+
+AsyncFunction = Callable[[Session, list[bytes]], Walk]
+"""The implementation of a plug-in's asynchronous command (`hypercache.interfaces.IAsyncCommand`)."""
 
 
 _TYPED_GROUPS: Final = frozenset(("hash", "list", "set", "sorted-set", "geo", "stream"))
@@ -90,14 +95,17 @@ class Shares(msgspec.Struct, frozen=True):
     """One scatter-gather step of a command that applies to all slots of a store.
 
     Attributes:
-        entry: the command that each node runs on its own slots, from `hypercache.resp.commands.cluster.shard_queries`.
+        entry: the command that each node runs on its own slots, from `hypercache.resp.commands.cluster.shard_queries` or
+            `hypercache.resp.shares.share_query`.
         arguments: that command's arguments after the ring version.
         join: receives the nodes' replies, none of which is an error. Returns the final reply or the next step.
+        same_assignment: whether a plug-in's command starts again if slots have moved since its previous step.
     """
 
     entry: Command
     arguments: list[bytes]
     join: Callable[[list[bytes]], bytes | Pieces | Shares]
+    same_assignment: bool = False
 
 
 class Command(msgspec.Struct):
@@ -152,6 +160,8 @@ class Command(msgspec.Struct):
         logged: whether it may enter a Raft log. All members then run it with the log's clock and random numbers. `CommandTable.of`
             sets this only for built-in writes, because a member may lack a plug-in.
         built_in: False for a plug-in's command, which on a Raft store runs on a draft (`hypercache.resp.execution.effects`).
+        timeout: for a plug-in's asynchronous command (`hypercache.plugin_loader.async_commands`), the seconds after which it is
+            cancelled; 0 for all other commands. A generator function has `ASYNC_COMMAND_TIMEOUT_SECONDS` by default.
         calls: the number of calls.
         durations: histogram of the time until the reply was ready, excluding calls that blocked.
         failures: the number of error replies.
@@ -214,6 +224,8 @@ class Command(msgspec.Struct):
     complexity: str = ""
     is_indivisible: Callable[[Sequence[bytes]], bool] | None = None
     traits: frozenset[Trait] = frozenset()
+    timeout: float = 0.0
+    is_async: bool = False
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -233,9 +245,10 @@ class Command(msgspec.Struct):
         self.deletes = "delete" in self.access
         self.categories = categories_of(self)
         self.everywhere = bool(self.flushes or self.shares)
+        self.is_async = bool(self.timeout)
         # Whether the function can be called without special handling, unless the command blocks.
         others = self.steps is not None or self.answers_later or self.runs_script or self.everywhere or self.cluster_wide
-        self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or others)
+        self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or self.is_async or others)
         self._apply_traits()
         if self.cluster_wide:
             for each in self.subcommands.values():
@@ -322,13 +335,13 @@ def command(
     direct: Literal["", "quiet", "reload"] = "",
     databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None,
     traits: Iterable[Trait] = (),
-) -> Callable[[CommandFunction], Command]:
+    timeout: float = 0.0,
+) -> Callable[[CommandFunction | AsyncFunction], Command]:
     """Declare the decorated function as a command. `Command` documents the parameters."""
     if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
         wants = _wants_types
 
-    def declare(function: CommandFunction) -> Command:
-        by_name = {sub.name.rpartition("|")[2].encode(): sub for sub in subcommands}
+    def declare(function: Any) -> Command:
         return Command(
             name,
             function if wants is None else _gated(function, wants),
@@ -338,7 +351,7 @@ def command(
             group,
             since,
             summary,
-            by_name,
+            {sub.name.rpartition("|")[2].encode(): sub for sub in subcommands},
             access=access,
             find_keys=find_keys,
             needs=needs,
@@ -365,9 +378,15 @@ def command(
             direct=direct,
             databases=databases,
             traits=frozenset(traits),
+            timeout=timeout or default_timeout(function),
         )
 
     return declare
+
+
+def default_timeout(function: object) -> float:
+    """Return the `Command.timeout` of a command that declares none."""
+    return ASYNC_COMMAND_TIMEOUT_SECONDS if isgeneratorfunction(function) else 0.0
 
 
 def container(
@@ -429,7 +448,11 @@ class CommandTable:
 
     def __init__(self, commands: list[Command]) -> None:
         self.commands: dict[str, Command] = {}
+        self.share_queries: dict[str, Command] = {}  # those of plug-ins, which only other nodes can call
         for entry in map(Command.fresh, commands):
+            if IS_SHARE_QUERY in entry.traits:
+                self.share_queries[entry.name] = entry
+                continue
             if entry.name in self.commands:
                 entry.inherit_traits(self.commands[entry.name])
             self.commands[entry.name] = entry
@@ -454,7 +477,7 @@ class CommandTable:
 
     def extended(self, commands: Iterable[Command]) -> CommandTable:
         """Return a new table with additional commands. A command replaces one of the same name, and inherits its traits."""
-        return CommandTable([*self.commands.values(), *commands])
+        return CommandTable([*self.commands.values(), *self.share_queries.values(), *commands])
 
     def find(self, name: bytes) -> Command | None:
         """Look up a command by name, ignoring case. Returns None if it is unknown."""

@@ -15,6 +15,7 @@ from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import referral
 from hypercache.resp.execution.failover import REPLACED_MEANWHILE
+from hypercache.resp.execution.nested_request import as_user_async
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing.reply_budget import ReplyBudget
@@ -67,9 +68,8 @@ class CommandHandler(CommandFastPath):
     ) -> None:
         self._server = server
         # Commands that use connection state stay on the client's own node.
-        self._table = CommandTable(
-            [*(entry for entry in table.commands.values() if _is_forwardable(entry)), shares.share, nearness.near, referral]
-        )
+        internal = shares.share_with(table.share_queries.values()), nearness.near, referral, as_user_async
+        self._table = CommandTable([*filter(_is_forwardable, table.commands.values()), *internal])
         self._clock = clock
         self._wall = wall
         self.changed = after  # called after commands have run

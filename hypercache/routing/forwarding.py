@@ -213,9 +213,10 @@ class Forwarding:
         if session.import_source:
             flags |= CommandFlag.IMPORT_SOURCE
         message = wire.Command(session.resp, flags, session.store.name, commands)
+        timeout = self._timeout + tasks[0].entry.timeout  # an asynchronous command is sent alone
         try:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
-            (link.kept if retain else link).ask(message, on_response, timeout=self._timeout, extension=extension)
+            (link.kept if retain else link).ask(message, on_response, timeout=timeout, extension=extension)
         except MessageTooLargeError as exc:
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):

@@ -452,7 +452,7 @@ class Router:
                 here.append(task)
             elif session.forwarded:
                 task.refuse(self._moved(0, primary))
-            elif self._redirect and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
+            elif self._redirects(session) and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
                 task.refuse(moved)
             else:
                 remote.append(task)
@@ -485,7 +485,7 @@ class Router:
 
     def _redirects(self, session: Session) -> bool:
         """Return whether a client gets redirects instead of having its commands forwarded or split."""
-        return self._redirect or session.clustered
+        return (self._redirect and not session.nested) or session.clustered
 
     def on_ring_changed(self) -> None:
         """If the ring has changed, note the time and retry the commands that wait for a new primary."""

@@ -240,7 +240,7 @@ class ScatterGather:
         request = shard_queries.share_request(entry, b"%d" % self._router.assignment_fingerprint(store), *arguments)
 
         def retry(error_reply: bytes) -> None:
-            if error_reply.startswith(_RETRIED) and self._may_retry(task):
+            if error_reply.startswith(_RETRIED) and self._may_retry(task) and not (entry.is_async and session.closing):
                 self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             else:
                 task.reply(error_reply)

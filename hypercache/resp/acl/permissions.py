@@ -28,6 +28,9 @@ AUTH: Final = "auth"
 
 _KEYLESS: Final = frozenset(("ping",))
 _PREFIX: Final = re.compile(rb"[^*?\[\\]*\*", re.DOTALL)
+_OPEN_ENDED: Final = re.compile(rb"(?:\\.|[^\\\[])*\*", re.DOTALL)
+"""Patterns that end with a wildcard. If one matches a prefix, it matches every key with that prefix."""
+
 _REASONS: Final = (DATABASE, COMMAND, KEY, CHANNEL)
 """Denial reasons, in the order in which the checks run."""
 
@@ -136,6 +139,12 @@ class Permissions:
             return None
         return Denial(self._name, KEY, b"*", refusal)
 
+    def prefix_denial(self, entry: Command, request: Sequence[bytes], store: str, prefix: bytes, *, write: bool) -> Denial | None:
+        """Return a denial unless one selector allows both the request and reading, or writing, all keys with a prefix."""
+        scopes = (each for each in self._scopes if each.may_use(store) and each.violation(entry, request, store) is None)
+        is_allowed = any(each.covers(prefix, WRITE if write else READ) for each in scopes)
+        return None if is_allowed else Denial(self._name, KEY, prefix + b"*")
+
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return True if the user may subscribe to the channel or pattern. Patterns are compared literally."""
         return any(scope.may_subscribe(channel, is_pattern=is_pattern) for scope in self._scopes)
@@ -152,6 +161,7 @@ class _CompiledSelector:
         "_keys",
         "_keyspace",
         "_names",
+        "_open_ended",
         "_patterns",
         "local",
         "prefixes",
@@ -169,6 +179,7 @@ class _CompiledSelector:
         self._databases = None if selector.databases is None else frozenset(selector.databases)
         self._keys = None if selector.all_keys else [(Glob(pattern).matches, mode) for pattern, mode in selector.keys]
         self._channels = None if selector.all_channels else [Glob(pattern).matches for pattern in selector.channels]
+        self._open_ended = [_OPEN_ENDED.fullmatch(pattern) is not None for pattern, _ in selector.keys]
         self._patterns = selector.channels
         self._all_read_write = all(mode == ALL for _, mode in selector.keys)
         self.reads_all = selector.all_keys or any(pattern == b"*" and mode & READ for pattern, mode in selector.keys)
@@ -177,6 +188,13 @@ class _CompiledSelector:
     def has_all_keys(self) -> bool:
         """Whether the selector allows any access to any key."""
         return self._keys is None
+
+    def covers(self, prefix: bytes, needed: int) -> bool:
+        """Return whether the selector grants a permission for all keys with a prefix."""
+        return self._keys is None or any(
+            is_open and mode & needed and matches(prefix)
+            for is_open, (matches, mode) in zip(self._open_ended, self._keys, strict=True)
+        )
 
     def may_use(self, store: str) -> bool:
         """Return whether an allowed database number selects a store."""

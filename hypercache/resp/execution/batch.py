@@ -20,7 +20,7 @@ from hypercache.resp.execution.confirmation import Confirmation
 from hypercache.resp.execution.internal_request import runs_locally, submit
 from hypercache.resp.execution.metadata_flush import reply_after_nested_flush
 from hypercache.resp.execution.plugin_writes import needs_draft
-from hypercache.resp.execution.run_as import as_user, unwrap_request
+from hypercache.resp.execution.run_as import AS_ASYNC, as_user, unwrap_async, unwrap_request
 from hypercache.resp.lua.eval import fetch
 from hypercache.resp.metadata.traits import IS_BATCH, JOINS_BATCH, MAY_PUBLISH, SEES_QUEUES, SELECTS_STORE
 from hypercache.resp.placement import key_positions
@@ -100,7 +100,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
     watched, requests = parse_batch(args)
     if store.log is not None and isinstance(session, Session):
         # The batch comes from a proxy and is not in the log yet.
-        commands = [(_entry_of(session, request, scripts=True), request) for request in requests]
+        commands = [_command_of(session, request, scripts=True) for request in requests]
         session.later = partial(run_batch, session, watched, commands)
         return None
     conditions = list(takewhile(lambda request: request[0] == _WATCHED and len(request) == 4, requests))
@@ -109,7 +109,8 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         return null_array(session.resp)
     if store.log is None and (have_changed(store, watched) or not all(_holds(session, *each[1:]) for each in conditions)):
         return null_array(session.resp)
-    entries = [_entry_of(session, request, scripts=store.log is None) for request in requests]
+    commands = [_command_of(session, request, scripts=store.log is None) for request in requests]
+    entries = [entry for entry, _ in commands]
     if session.server.auto_sharding is not None and any(entry.everywhere for entry in entries):
         session.server.auto_sharding.record(session, store, _BATCH)
     if any(entry.denies_oom for entry in entries) and not session.keyspace.has_room(store):
@@ -117,10 +118,10 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
 
     def run() -> bytes:
         if not any(SELECTS_STORE in entry.traits for entry in entries):
-            return array(transaction_replies(session, zip(entries, requests, strict=True), call_in_batch))
+            return array(transaction_replies(session, commands, call_in_batch))
         mapped_number = session.mapped_number
         try:
-            return array(transaction_replies(session, zip(entries, requests, strict=True), call_in_batch))
+            return array(transaction_replies(session, commands, call_in_batch))
         finally:
             session.use_database(mapped_number, store)
 
@@ -243,11 +244,11 @@ def have_changed(store: StoreLike, watched: Mapping[bytes, bytes]) -> bool:
     return not all(store.is_unchanged(key, mark) for key, mark in watched.items())
 
 
-def _entry_of(session: Session, request: list[bytes], *, scripts: bool) -> Command:
-    entry = session.server.table.resolve(request)
+def _command_of(session: Session, request: list[bytes], *, scripts: bool) -> tuple[Command, list[bytes]]:
+    entry, request = unwrap_async(session, request) if request[0] == AS_ASYNC else (session.server.table.resolve(request), request)
     if entry is None or not (scripts if entry.runs_script else is_batchable(session, entry)) or not entry.accepts(len(request)):
         raise CommandError(_NOT_ALLOWED.format(name=request[0].decode(errors="replace")))
-    return entry
+    return entry, request
 
 
 def is_batchable(session: Session, entry: Command) -> bool:

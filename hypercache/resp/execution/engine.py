@@ -115,6 +115,8 @@ class Engine(Executor):
         """Release all state of the closed connection."""
         if self._session.blocked is not None:
             self._session.blocked.cancel()
+        if self._session.server.local.steps is not None:
+            self._session.server.local.steps.cancel(self._session)
         if self._session.channels:
             self._session.server.channels.leave_all(self._session)
         self._session.server.monitor.leave(self._session)
@@ -394,7 +396,8 @@ class Engine(Executor):
         session = self._session
         entries = [head]
         marked = session.tracking is not None and session.tracking.caching
-        is_alone = len(self.stalled_requests) == 1 or head.everywhere
+        # An asynchronous command may call commands on any key, so it keeps its place among those on other nodes too.
+        is_alone = len(self.stalled_requests) == 1 or head.everywhere or head.is_async
         if not (is_alone or self._due or marked or session.server.halts) and session.trace is None:
             get, set_, plain = self._get, self._set, self._may_do_all
             for request in islice(self.stalled_requests, 1, together(self.stalled_requests, self._read_bytes)):
@@ -404,7 +407,7 @@ class Engine(Executor):
                     entries.append(set_)
                 else:
                     entry = self._data_command(request)
-                    if entry is None or entry.everywhere:
+                    if entry is None or entry.everywhere or entry.is_async:
                         break
                     entries.append(entry)
             self._observe_batched(len(entries))

@@ -19,7 +19,7 @@ from hypercache.resp.metadata.traits import (
     RUNS_TRANSACTION,
     SELECTS_STORE,
 )
-from hypercache.resp.placement import only_slot
+from hypercache.resp.placement import key_positions, only_slot
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.resp.stats.tracing import UNTRACED
@@ -308,7 +308,7 @@ class Executor:
             return self._execute(request)
         if self._cleared:
             reply = self._execute(request)
-            if reply is not None:
+            if reply is not None or self._session.later is not None:
                 self._cleared -= 1
                 if not self._cleared:
                     self._session.waited_ns = 0
@@ -348,6 +348,9 @@ class Executor:
             return True
         if entry.may_span and self._switch_for(entry, request) is not None:
             return True
+        if entry.is_async:
+            # Only keys are routed. On a Raft store it waits for the read barrier itself, and its writes are commands of their own.
+            return self._session.store.log is not None or not key_positions(entry, request)
         if entry.answers_later and not entry.built_in and "write" in entry.flags:
             return self._session.store.log is None  # a log refuses it
         return entry.answers_later or ((entry.may_be_slow or entry.sees_queues) and self._run_later(entry, request) is not None)

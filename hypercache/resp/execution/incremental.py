@@ -1,7 +1,8 @@
 """Runs slow commands in steps, serving other clients between the steps.
 
 Such a command is a *walk*: a generator that yields often and returns the reply. If it yields a function, that function runs in a
-thread and its result is sent back; this is for self-contained work on bytes. A walk sees concurrent changes.
+thread and its result is sent back; this is for self-contained work on bytes. An exception of the function is raised in the walk.
+It may also yield a `Wait`. A walk sees concurrent changes.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
+import msgspec
+
 from hypercache.errors import CommandError
-from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
+from hypercache.limits import SCATTER_PAUSE_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS, STEPS_PER_SLICE_MAX_COUNT
 from hypercache.resp.execution.call import INTERNAL_ERROR, note_if_large
 from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.internal_request import submit
@@ -20,12 +23,31 @@ from hypercache.resp.replies import Pieces, error
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from twisted.internet.interfaces import IReactorThreads, IReactorTime
+    from twisted.internet.interfaces import IDelayedCall, IReactorThreads, IReactorTime
 
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command, Walk
 
     Done = Callable[[Any], None]
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Suspends the walk that yields it. ``start`` gets a callback, whose argument is sent back to the walk."""
+
+    start: Callable[[Done], object]
+
+
+class _Run(msgspec.Struct, eq=False):
+    """A walk in the scheduler."""
+
+    session: Session
+    walk: Walk
+    done: Done
+    # The value to send, or the exception to raise, when it resumes.
+    result: Any = None
+    failure: BaseException | None = None
+    timer: IDelayedCall | None = None  # its timeout
+    is_over: bool = False
 
 
 def run_to_completion(walk: Walk) -> bytes:
@@ -55,14 +77,27 @@ def _note_and_reply(session: Session, request: list[bytes], done: Done, reply: b
 
 
 class StepScheduler:
-    """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds."""
+    """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds.
 
-    def __init__(self, clock: IReactorTime, timer: Callable[[], float]) -> None:
-        self._clock = clock
+    ``wall`` returns Unix seconds. ``after_commands`` starts the replication of what a walk's nested requests have written.
+    """
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        timer: Callable[[], float],
+        *,
+        wall: Callable[[], float] | None = None,
+        after_commands: Callable[[], object] = bool,
+    ) -> None:
+        self.clock = clock
+        self.after_commands = after_commands
+        self._wall = wall
         self._threads = cast("IReactorThreads", clock)  # only a command that hands work to a thread needs a real reactor
         self._timer = timer
-        # The running walks, each with the value to send when it resumes.
-        self._running: deque[tuple[Session, Walk, Done, Any]] = deque()
+        self._runs: dict[Session, list[_Run]] = {}  # all unfinished walks
+        self._running: deque[_Run] = deque()  # those that wait for their next time slice
+        self._current: _Run | None = None  # the one that is executing
 
     @property
     def is_running(self) -> bool:
@@ -94,36 +129,68 @@ class StepScheduler:
         else:
             self.go(session, entry.steps(session, request), done)
 
-    def go(self, session: Session, walk: Walk, done: Done) -> None:
-        """Run a walk until it ends or the session closes. ``done`` gets the reply, possibly before this returns."""
-        self._add(session, walk, done, None)
+    def go(self, session: Session, walk: Walk, done: Done, timeout: float = 0.0, timeout_reply: bytes = b"") -> None:
+        """Run a walk until it ends, its session closes, or a ``timeout`` other than 0 has passed.
 
-    def _add(self, session: Session, walk: Walk, done: Done, result: Any) -> None:
-        if isinstance(result, Exception):
-            session.server.process.report_failure(session.last_command, result)
-            done(INTERNAL_ERROR)
+        ``done`` gets the reply, possibly before this returns. It is not called for a closed session.
+        """
+        run = _Run(session, walk, done)
+        self._runs.setdefault(session, []).append(run)
+        self._add(run)
+        if timeout and not run.is_over:
+            run.timer = self.clock.callLater(timeout, self._time_out, run, timeout_reply)
+
+    def cancel(self, session: Session) -> None:
+        """Close the walks of a session, without a reply."""
+        for run in tuple(self._runs.get(session, ())):
+            self._end(run)
+
+    def now_ms(self, session: Session) -> int:
+        """Return the time in Unix milliseconds."""
+        return session.keyspace.now_ms if self._wall is None else int(self._wall() * 1000)
+
+    def _time_out(self, run: _Run, reply: bytes) -> None:
+        run.timer = None
+        self._end(run)
+        run.done(reply)
+
+    def _end(self, run: _Run) -> None:
+        """Release a run. A walk that is unfinished gets GeneratorExit."""
+        if run.is_over:
             return
-        self._running.append((session, walk, done, result))
+        run.is_over = True
+        runs = self._runs[run.session]
+        runs.remove(run)
+        if not runs:
+            del self._runs[run.session]
+        if run.timer is not None:
+            run.timer.cancel()
+        if run is not self._current:
+            run.walk.close()
+
+    def _add(self, run: _Run, result: Any = None, failure: BaseException | None = None) -> None:
+        if run.is_over:
+            return
+        run.result, run.failure = result, failure
+        self._running.append(run)
         if len(self._running) == 1:
             # Start now, so that a short walk replies synchronously.
             self._run_slice()
 
     def _run_slice(self) -> None:
         """Run the first walk for one time slice, and requeue it if it is unfinished."""
-        session, walk, done, result = self._running[0]
+        run = self._running[0]
+        session = run.session
         if session.server.scheduler.suspended:
             # A suspended script's partial writes must not be visible.
             session.server.scheduler.after(self._run_slice)
             return
-        end = self._timer() + STEP_SECONDS
         reply: bytes | Pieces | None = None
-        work: Callable[[], Any] | None = None
+        work: Any = None
+        self._current = run
         try:
             with visibility_of(session):
-                while not session.closing and work is None:
-                    work, result = walk.send(result), None
-                    if self._timer() > end:
-                        break
+                work = self._advance(run)
         except StopIteration as over:
             reply = over.value
         except CommandError as refusal:
@@ -131,20 +198,49 @@ class StepScheduler:
         except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
             session.server.process.report_failure(session.last_command, failure)
             reply = INTERNAL_ERROR
+        if reply is not None or session.closing:
+            self._end(run)
+        self._current = None
+        if run.is_over:
+            run.walk.close()
         self._running.popleft()
-        if reply is None and work is None and not session.closing:
-            self._running.append((session, walk, done, None))
+        if work is None and not run.is_over:
+            self._running.append(run)
         if self._running:
-            self._clock.callLater(STEP_PAUSE_SECONDS, self._run_slice)
-        if work is not None:
-            self._threads.callInThread(self._work, work, partial(self._add, session, walk, done))
-        elif reply is not None:
-            done(reply)
+            self.clock.callLater(SCATTER_PAUSE_SECONDS if isinstance(work, Wait) else STEP_PAUSE_SECONDS, self._run_slice)
+        if reply is not None:
+            run.done(reply)
+        elif work is not None and not run.is_over:
+            self._start_work(run, work)
 
-    def _work(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
+    def _advance(self, run: _Run) -> Any:
+        """Resume a walk until its time slice ends or it yields work, which is returned."""
+        end, session, walk = self._timer() + STEP_SECONDS, run.session, run.walk
+        result, failure, run.result, run.failure = run.result, run.failure, None, None
+        for _ in range(STEPS_PER_SLICE_MAX_COUNT):
+            if session.closing or run.is_over:
+                break
+            work = walk.send(result) if failure is None else walk.throw(failure)
+            result = failure = None
+            if self._timer() > end or work is not None:
+                return work
+        return None
+
+    def _start_work(self, run: _Run, work: Any) -> None:
+        if not isinstance(work, Wait):
+            self._threads.callInThread(self._work, run, work)
+            return
+        try:
+            # The result may arrive in the middle of another operation, so the walk resumes in the next iteration.
+            work.start(lambda result: self.clock.callLater(SCATTER_PAUSE_SECONDS, self._add, run, result))
+        except Exception as failure:  # noqa: BLE001 - the client must still get a reply
+            self._add(run, None, failure)
+
+    def _work(self, run: _Run, work: Callable[[], Any]) -> None:
         """Run a yielded function in a worker thread."""
         try:
             result = work()
-        except Exception as failure:  # noqa: BLE001 - the client must still get a reply
-            result = failure
-        self._threads.callFromThread(then, result)
+        except (Exception, SystemExit) as failure:  # noqa: BLE001 - the client must still get a reply
+            self._threads.callFromThread(self._add, run, None, failure)
+        else:
+            self._threads.callFromThread(self._add, run, result)

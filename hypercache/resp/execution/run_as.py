@@ -1,13 +1,15 @@
-"""Runs a forwarded script with the permissions of the client's user.
+"""Runs a forwarded script or asynchronous plug-in command with the permissions of the client's user.
 
-A script's commands are not known in advance. All other commands are checked on the node that the client is connected to.
+The commands that they call are not known in advance. All other commands are checked on the client's node.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.metadata.traits import IS_SHARE_QUERY
 from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, command
 
@@ -17,15 +19,38 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _AS: Final = "hypercache.as"
+AS_ASYNC: Final = b"hypercache.asuser"
+"""Precedes an asynchronous command: ``name rules command argument …``."""
 
 
 def as_user(session: Session, entry: Command, request: list[bytes]) -> list[bytes]:
-    """Wrap a restricted user's script request for forwarding. Other requests are returned unchanged."""
+    """Wrap a restricted user's script or asynchronous command for forwarding. Other requests are returned unchanged."""
     account = session.account
-    if account.permissions is None or not entry.runs_script:
+    if account.permissions is None or not (entry.runs_script or entry.is_async) or IS_SHARE_QUERY in entry.traits:
         return request
+    if entry.is_async:
+        return [AS_ASYNC, account.name.encode(), account.user.format(), *request]
     keys = [request[i] for i in key_positions(entry, request)]
     return [_AS.encode(), account.name.encode(), account.user.format(), b"%d" % len(keys), *keys, *request]
+
+
+def unwrap_async(session: Session, request: list[bytes]) -> tuple[Command | None, list[bytes]]:
+    """Return the command and the request for an `AS_ASYNC` request of a batch. The command runs as the user, and to completion."""
+    entry = session.server.table.resolve(request[3:]) if len(request) > 3 else None
+    if entry is None or not entry.is_async:
+        return None, request[3:] or request
+    account, function = session.server.users.remote_account(request[1], request[2]), entry.function
+
+    def run(own: Session, args: list[bytes]) -> bytes | None:
+        before, own.account = own.account, account
+        try:
+            return function(own, args)
+        finally:
+            own.account = before
+
+    entry = copy(entry)
+    entry.function = run
+    return entry, request[3:]
 
 
 def _keys_of(request: Sequence[bytes]) -> Sequence[int]:

@@ -325,7 +325,7 @@ class Scripting:
             reply = run.draft.call(session, entry, request)
             if run.draft.is_stale:
                 run.abort_error = run.abort_error or _STALE
-        elif entry.everywhere and run.owned is not None:
+        elif entry.everywhere and run.owned is not None and not entry.is_async:
             reply = _run_on_own_slots(session, entry, request)
         else:
             reply = call(session, entry, request)

@@ -65,6 +65,9 @@ SEES_QUEUES: Final = Trait("sees_queues")
 MAY_PUBLISH: Final = Trait("may_publish")
 """Sets `Command.may_publish` for a command that runs no script."""
 
+IS_SHARE_QUERY: Final = Trait("is_share_query")
+"""A plug-in's query for one node's share of a store (`hypercache.resp.shares.share_query`). Clients cannot call it."""
+
 # Values in Raft stores
 
 IGNORES_VALUE: Final = Trait("ignores_value")

@@ -90,7 +90,7 @@ def make_server(
         tracer=context.tracer,
         targets=TargetConnections(reactor),
         snapshots=Snapshots(reactor),
-        steps=StepScheduler(reactor, context.timer),
+        steps=StepScheduler(reactor, context.timer, wall=context.wall, after_commands=clients.after_feed),
         fill_leases=FillLeaseIssuer(reactor, context.rng),
         output_max=lambda: clients.limits.output_max,
         sections={

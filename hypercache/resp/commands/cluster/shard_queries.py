@@ -20,6 +20,7 @@ from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.execution.metadata_flush import flush_metadata, flushable_names
 from hypercache.resp.execution.tag_invalidation import Invalidation, Progress, invalidate_logged, invalidate_slice
 from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.traits import IS_SHARE_QUERY
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer, simple
 from hypercache.resp.snapshots import NO_SNAPSHOT, Pages, own_id, snapshots_of
 from hypercache.resp.table import Command, Walk, command, container
@@ -48,7 +49,7 @@ _STAMP_MS_SHIFT: Final = 80
 _AHEAD_MS: Final = int(FLUSH_AHEAD_MAX_SECONDS * 1000)
 
 
-def _owned(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -> Sequence[int] | None:
+def checked_slots(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -> Sequence[int] | None:
     """Return this node's owned slots, after checking that it serves all of its slots in the range.
 
     Call it again after computing the result: the process may have been paused and lost its lease.
@@ -70,12 +71,12 @@ _command = partial(command, group=_GROUP, between_nodes=True)
 
 @_command(f"{SHARE}|count", 3, "readonly", "Counts the keys in the node's primary slots.")
 def share_count(session: Session, args: list[bytes]) -> bytes:
-    owned = _owned(session, args[2])
+    owned = checked_slots(session, args[2])
     store = session.store
     if owned is None:
         return integer(len(store))
     count = store.count_among(owned)
-    _owned(session, args[2])
+    checked_slots(session, args[2])
     return integer(count)
 
 
@@ -87,7 +88,7 @@ def keys_of_type(store: StoreLike, keys: Iterable[bytes], name: bytes) -> list[b
 
 def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     first, end = max(0, parse_int(args[3])), min(parse_int(args[4]), SLOTS)
-    owned, store = _owned(session, args[2], first, end), session.store
+    owned, store = checked_slots(session, args[2], first, end), session.store
     pattern = Glob(args[5])
     found = ArrayBuilder()
     for slot in range(first, end):
@@ -97,7 +98,7 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
                 keys = list(filter(pattern.matches, keys))
             found.add(keys if len(args) == 6 else keys_of_type(store, keys, args[6]))
             yield None
-    _owned(session, args[2], first, end)
+    checked_slots(session, args[2], first, end)
     return found.reply()
 
 
@@ -129,8 +130,8 @@ def dump_slots(store: StoreLike, first: int, end: int, owned: Sequence[int] | No
 def share_dump(session: Session, args: list[bytes]) -> bytes:
     """Dump this node's slots of a range: ``version first end``."""
     first, end = max(0, parse_int(args[3])), min(parse_int(args[4]), SLOTS)
-    reply = dump_slots(session.store, first, end, _owned(session, args[2], first, end))
-    _owned(session, args[2], first, end)
+    reply = dump_slots(session.store, first, end, checked_slots(session, args[2], first, end))
+    checked_slots(session, args[2], first, end)
     return reply
 
 
@@ -160,9 +161,9 @@ def _freeze(session: Session, token: bytes, slots_of: Callable[[StoreLike], Sequ
 def share_freeze(session: Session, args: list[bytes]) -> bytes:
     """The arguments are ``version token``."""
     router = session.server.router
-    _owned(session, args[2])
+    checked_slots(session, args[2])
     reply = _freeze(session, args[3], lambda store: None if router is None else router.owned(store))
-    _owned(session, args[2])
+    checked_slots(session, args[2])
     return reply
 
 
@@ -195,7 +196,7 @@ def share_release(session: Session, args: list[bytes]) -> bytes:
 @_command(f"{SHARE}|random", 3, "readonly", "Returns a random key from the node's primary slots.")
 def share_random(session: Session, args: list[bytes]) -> bytes:
     """Reply with a random key, or nil if there is none."""
-    owned = _owned(session, args[2])
+    owned = checked_slots(session, args[2])
     store = session.store
     return bulk_or_nil(session.resp, store.random_key(owned))
 
@@ -236,8 +237,8 @@ def _decoded(argument: bytes, kind: type[_Decoded]) -> _Decoded:
 def share_invalidate(session: Session, args: list[bytes]) -> bytes:
     """Reply with this node's `Progress`: ``version invalidation earlier-progress``."""
     invalidation, earlier = _decoded(args[3], Invalidation), _decoded(args[4], list[Progress])
-    progress = invalidate_slice(session, invalidation, earlier, args[2], _owned(session, args[2]))
-    _owned(session, args[2])
+    progress = invalidate_slice(session, invalidation, earlier, args[2], checked_slots(session, args[2]))
+    checked_slots(session, args[2])
     return bulk(msgspec.msgpack.encode(progress))
 
 
@@ -274,4 +275,13 @@ share = container(
 
 def share_request(entry: Command, *arguments: bytes) -> list[bytes]:
     """Build a request for one of these commands."""
-    return [SHARE.encode(), entry.name.rpartition("|")[2].encode(), *arguments]
+    return [SHARE.encode(), _subcommand_name(entry), *arguments]
+
+
+def share_with(queries: Iterable[Command]) -> Command:
+    """Return the container of these commands, with the share queries of plug-ins added."""
+    return msgspec.structs.replace(share, subcommands=share.subcommands | {_subcommand_name(each): each for each in queries})
+
+
+def _subcommand_name(entry: Command) -> bytes:
+    return (f"plugin:{entry.name}" if IS_SHARE_QUERY in entry.traits else entry.name.rpartition("|")[2]).encode()

@@ -1,0 +1,358 @@
+"""Asynchronous and scatter/gather commands of plug-ins, in simulated clusters."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from hiredis import ReplyError
+
+from hypercache.plugin_loader import Plugins
+from tests.harness.simulated import KEYS, SimulatedCluster
+from tests.plugins.async_plugin import COMMANDS, EVENTS, GATES
+
+if TYPE_CHECKING:
+    from tests.harness.simulated import SimulatedClient
+
+LEVELS = ("async", "quorum")  # the simulator has no raft stores
+ALL_KEYS = sorted(key.encode() for key in KEYS)
+USER = ("on", ">secret", "~key:1*", "%R~key:2*", "+@all")
+
+
+@pytest.fixture(autouse=True)
+def _no_events() -> None:
+    EVENTS.clear()
+    GATES.clear()
+
+
+def make_cluster(size: int, *settings: str, levels: tuple[str, ...] = ()) -> SimulatedCluster:
+    """Return a cluster with a filled default store, and one for each level. Keys have two replicas by default."""
+    cluster = SimulatedCluster(size, "replication.replicas=2", *settings, vnodes=8, plugins=Plugins(commands=COMMANDS))
+    cluster.set_sharding("on")
+    for level in levels:
+        options = {"async": ("SHARDING", "on"), "quorum": ("REPLICAS", min(size, 3))}[level]
+        assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", level, "LEVEL", level, *options) == b"OK"
+    cluster.run(1.0)
+    assert cluster.ask(1, "ACL", "SETUSER", "ann", *USER) == b"OK"
+    for store in (None, *levels):
+        cluster.fill(store)
+    return cluster
+
+
+@cache
+def shared_cluster(size: int) -> SimulatedCluster:
+    """Return a cluster for all tests. It is no fixture, because scripts need the greenlet in which their node was created."""
+    return make_cluster(size, levels=LEVELS if size > 1 else ())
+
+
+def as_ann(client: SimulatedClient) -> SimulatedClient:
+    assert client.ask("AUTH", "ann", "secret") == b"OK"
+    return client
+
+
+def error_of(reply: Any) -> str:
+    assert isinstance(reply, ReplyError), reply
+    return str(reply)
+
+
+def in_transaction(client: SimulatedClient, *commands: tuple[object, ...]) -> Any:
+    for each in (("MULTI",), *commands):
+        client.ask(*each)
+    return client.ask("EXEC")
+
+
+def in_script(client: SimulatedClient, *command: object, key: str = "key:1") -> Any:
+    return client.ask("EVAL", "return redis.pcall(unpack(ARGV))", 1, key, *command)
+
+
+# Generator commands
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_command_with_a_key_runs_at_its_primary_and_calls_commands_on_any_node(level: str) -> None:
+    three = shared_cluster(3)
+    for node in (1, 2, 3):
+        client = three.client(node, level)
+        for key in KEYS[:6]:
+            assert client.ask("T.UPPER", key) == key.upper().encode()
+            assert client.ask("T.KEYCALL", key, "MGET", *KEYS) == [each.encode() for each in KEYS]
+        assert client.ask("T.KEYCALL", "key:1", "INCR", "counter") == node
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_pipelined_commands_keep_their_order_across_nodes(level: str) -> None:
+    three = shared_cluster(3)
+    client = three.client(2, level)
+    commands = [each for key in KEYS[:6] for each in (("INCR", "order"), ("T.KEYCALL", key, "INCR", "order"))]
+    replies = client.send_all(*commands)
+    three.wait(lambda: len(replies) == len(commands))
+    assert replies == list(range(1, len(commands) + 1))
+
+
+@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("clustered", [False, True])
+def test_cluster_wide_write_calls_a_gather_command_and_deletes(level: str, clustered: bool) -> None:
+    three = shared_cluster(3)
+    client = three.client(1, level)
+    assert client.ask("MSET", *[word for number in range(12) for word in (f"doc:{number}", "v")]) == b"OK"
+    other = three.client(2, level)
+    other._connection.session.clustered = clustered
+    assert other.ask("T.DROP", "doc:") == 12
+    assert client.ask("T.KEYS", "doc:") == []
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_direct_write_is_refused(level: str) -> None:
+    three = shared_cluster(3)
+    client = three.client(1, level)
+    assert "can write only through call" in error_of(client.ask("T.FAULT", "key:1", "write"))
+    assert "can write only through call" in error_of(in_transaction(client, ("T.FAULT", "key:1", "write"))[0])
+    assert "lacks the flag write" in error_of(client.ask("T.READCALL", "-", "DEL", "key:1"))
+    assert client.ask("GET", "key:1") == b"key:1"
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_users_permissions_apply_on_every_node(level: str) -> None:
+    three = shared_cluster(3)
+    for node in (1, 2, 3):
+        client = as_ann(three.client(node, level))
+        assert client.ask("T.KEYCALL", "key:1", "GET", "key:2") == b"key:2"
+        assert error_of(client.ask("T.KEYCALL", "key:1", "DEL", "key:2")).startswith("NOPERM")
+        assert error_of(client.ask("T.DROP", "key:2")).startswith("NOPERM")
+        assert client.ask("T.KEYS", "key:23") == [b"key:23"]
+        assert error_of(client.ask("T.KEYS", "key:")).startswith("NOPERM")
+        assert b"key:*" in client.ask("ACL", "LOG", 1)[0]
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_call_in_a_transaction_or_script_is_part_of_it(level: str) -> None:
+    three = shared_cluster(3)
+    for node in (1, 2, 3):
+        client = as_ann(three.client(node, level))
+        increment = ("T.KEYCALL", "key:1n", "INCR", "key:1n")
+        assert in_transaction(client, ("SET", "key:1n", 5), increment, ("T.UPPER", "key:1n")) == [b"OK", 6, b"6"]
+        assert in_script(client, *increment, key="key:1n") == 7
+        assert client.ask("GET", "key:1n") == b"7"
+        assert client.ask("DEL", "key:1n") == 1
+        (refusal,) = in_transaction(client, ("T.KEYCALL", "key:1", "DEL", "key:3"))
+        assert "only the keys that it declares" in error_of(refusal)
+
+
+def test_deferred_result_resumes_the_command_while_others_are_served() -> None:
+    one = shared_cluster(1)
+    replies = one.client(1).send_all(("T.WAIT",), ("PING",))
+    assert one.ask(1, "GET", "key:1") == b"key:1"
+    assert not replies
+    GATES[0].callback(b"result")
+    one.run(0.01)
+    assert replies == [b"result", b"PONG"]
+
+
+@pytest.mark.parametrize("request_", [("T.WAIT",), ("T.CALL", "-", "T.WAIT"), ("T.KEYS", "", "gate")])
+def test_disconnect_cancels_the_deferred_and_closes_the_generator(request_: tuple[str, ...]) -> None:
+    one = shared_cluster(1)
+    client = one.client(1)
+    client.send(*request_)
+    one.wait(lambda: GATES)
+    client.close()
+    one.run(0.01)
+    assert EVENTS[-2:] == ["cancelled", "closed"]
+
+
+def test_timeout_cancels_the_deferred_and_closes_the_generator() -> None:
+    one = shared_cluster(1)
+    client = one.client(1)
+    assert error_of(client.ask("T.WAIT")) == "ERR plug-in command 't.wait' timed out after 8 seconds"
+    assert EVENTS == ["cancelled", "closed"]
+    assert "timed out" in error_of(in_transaction(client, ("T.FAULT", "k", "spin"))[0])
+
+
+def test_forwarded_command_may_wait_longer_than_the_forwarding_timeout() -> None:
+    three = shared_cluster(3)
+    replies = three.send(1, "T.WAITKEY", three.key_of(2))
+    three.run(7.0)
+    (gate,) = GATES
+    gate.callback(None)
+    assert three.wait_reply(replies) is None
+
+
+@pytest.mark.parametrize(
+    ("kind", "line"),
+    [
+        *(
+            (kind, "ERR internal error, see the node's log (plug-in command 't.fault')")
+            for kind in ("raise", "exit", "thread-exit")
+        ),
+        *((kind, "ERR refused") for kind in ("refuse", "thread-refuse", "failed")),
+        ("yield", "ERR plug-in command 't.fault' yielded a value of type int instead of None, a function or a Deferred"),
+        ("reply", "ERR plug-in command 't.fault' returned a value of type str instead of an encoded reply"),
+    ],
+)
+def test_fault_harms_only_its_command(monkeypatch: pytest.MonkeyPatch, kind: str, line: str) -> None:
+    one = shared_cluster(1)
+    reported: list[str] = []
+    monkeypatch.setattr(one.node(1).server.process, "report_failure", lambda name, _: reported.append(name))
+    client = one.client(1)
+    assert error_of(client.ask("T.FAULT", "k", kind)) == line
+    failed, after = in_transaction(client, ("T.FAULT", "k", kind), ("PING",))
+    assert (error_of(failed), after) == (line, b"PONG")
+    assert reported == (["t.fault"] * 2 if "internal" in line else [])
+
+
+def test_transaction_and_script_refuse_to_wait() -> None:
+    one = shared_cluster(1)
+    client = one.client(1)
+    for reply in (in_transaction(client, ("T.WAIT",))[0], in_script(client, "T.WAIT")):
+        assert "would have to wait" in error_of(reply)
+    assert EVENTS == ["cancelled"] * 2
+    wide = ("T.WIDECALL", "-", "DEL", "key:1")
+    for reply in (in_transaction(client, wide)[0], in_script(client, *wide)):
+        assert "cannot run in a transaction or a script" in error_of(reply)
+    assert client.ask("EXISTS", "key:1") == 1
+
+
+@pytest.mark.parametrize("called", ["SELECT", "NOSUCH", "HYPERCACHE.MARKS"])
+def test_only_data_commands_can_be_called(called: str) -> None:
+    one = shared_cluster(1)
+    assert "it is not a data command" in error_of(one.ask(1, "T.CALL", "-", called, 1))
+
+
+def test_called_command_may_block() -> None:
+    one = shared_cluster(1)
+    replies = one.send(1, "T.CALL", "-", "T.CALL", "-", "BLMOVE", "from", "to", "LEFT", "LEFT", 0)
+    one.run(0.1)
+    assert not replies
+    assert one.ask(1, "RPUSH", "from", "job") == 1
+    assert one.wait_reply(replies) == b"job"
+
+
+def test_call_is_not_redirected() -> None:
+    cluster = SimulatedCluster(
+        2, "replication.replicas=1", "cluster.routing=redirect", vnodes=8, plugins=Plugins(commands=COMMANDS)
+    )
+    cluster.run(1.5)
+    assert error_of(cluster.ask(1, "SET", cluster.key_of(2), "v")).startswith("MOVED")
+    assert cluster.ask(1, "T.CALL", "-", "SET", cluster.key_of(2), "v") == b"OK"
+
+
+def test_nothing_is_acknowledged_or_read_without_a_majority() -> None:
+    cluster = make_cluster(3, levels=("quorum",))
+    clients = [(cluster.client(3, "quorum"), cluster.client(3, "quorum"))]
+    cluster.partition([3], [1, 2])
+    writes = [writer.send("T.WIDECALL", "-", "MSET", *(word for key in KEYS for word in (key, "new"))) for writer, _ in clients]
+    reads = [reader.send("T.KEYS", "") for _, reader in clients]
+    cluster.wait(lambda: all(writes + reads), 40)
+    assert all(isinstance(replies[0], ReplyError) for replies in writes + reads)
+
+
+# Scatter/gather
+
+
+@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("clustered", [False, True])
+def test_each_key_is_answered_once(level: str, clustered: bool) -> None:
+    three = shared_cluster(3)
+    for node in (1, 2, 3):
+        client = three.client(node, level)
+        client._connection.session.clustered = clustered
+        assert client.ask("T.KEYS", "key:") == ALL_KEYS
+
+
+def test_built_in_commands_still_answer_per_node_on_the_cluster_port() -> None:
+    three = shared_cluster(3)
+    assert 0 < len(three.client(1, clustered=True).ask("KEYS", "key:*")) < len(KEYS)
+
+
+def test_share_query_is_hidden_from_clients() -> None:
+    one = shared_cluster(1)
+    client = one.client(1)
+    assert error_of(client.ask("T.KEYS-SHARE", "a", "b")).startswith("ERR unknown command")
+    assert error_of(client.ask("HYPERCACHE.SHARE", "plugin:t.keys-share", -1, "", "")).startswith("ERR unknown command")
+    assert client.ask("COMMAND", "LIST", "FILTERBY", "PATTERN", "*t.keys*") == [b"t.keys"]
+    assert "can use call only in a generator command" in error_of(client.ask("T.KEYS", "k", "call"))
+
+
+def test_own_tryagain_reaches_the_client_without_a_retry() -> None:
+    three = shared_cluster(3)
+    assert error_of(three.ask(1, "T.KEYS", "", "tryagain")) == "TRYAGAIN still indexing"
+    assert EVENTS == ["share"] * 3
+
+
+def test_gather_command_in_a_transaction_or_script_needs_all_keys_at_one_node() -> None:
+    one = shared_cluster(1)
+    assert in_transaction(one.client(1), ("T.KEYS", "key:")) == [ALL_KEYS]
+    assert in_script(one.client(1), "T.KEYS", "key:") == ALL_KEYS
+    cluster = make_cluster(3)
+    for clustered in (False, True):
+        key = cluster.key_of(1).decode()
+        assert "needs all keys" in error_of(in_script(cluster.client(1, clustered=clustered), "T.KEYS", "key:", key=key))
+        assert error_of(in_transaction(cluster.client(1, clustered=clustered), ("T.KEYS", "key:"))).startswith("EXECABORT")
+    cluster.set_sharding("off")
+    for node in (1, 2, 3):
+        client = cluster.client(node)
+        assert client.ask("T.KEYS", "key:") == in_script(client, "T.KEYS", "key:") == ALL_KEYS
+        assert in_transaction(client, ("T.KEYS", "key:")) == [ALL_KEYS]
+        allowed, denied = in_transaction(as_ann(client), ("T.KEYS", "key:23"), ("T.KEYS", "key:"))
+        assert allowed == [b"key:23"]
+        assert "NOPERM" in error_of(denied)
+        assert "NOPERM" in error_of(in_script(client, "T.KEYS", "key:"))
+
+
+def open_gates(cluster: SimulatedCluster, replies: list[Any]) -> Any:
+    """Fire the Deferreds that commands wait for until the reply arrives, and return it."""
+
+    def is_answered() -> bool:
+        while GATES:
+            GATES.pop().callback(None)
+        return bool(replies)
+
+    cluster.wait(is_answered)
+    return replies[0]
+
+
+def test_commands_notice_that_slots_move_while_they_wait() -> None:
+    cluster = make_cluster(3)
+    key = cluster.key_of(2)
+    gathered, keyed = cluster.send(1, "T.KEYS", "key:", "gate"), cluster.send(1, "T.WAITKEY", key)
+    cluster.wait(lambda: len(GATES) == 4)
+    assert cluster.ask(1, "HYPERCACHE.NODE", "WEIGHT", 2, 0) == b"OK"
+    cluster.wait(lambda: 2 not in cluster.serving())
+    cluster.run(1.0)
+    assert cluster.ask(1, "SET", key, "moved") == b"OK"
+    assert open_gates(cluster, gathered) == ALL_KEYS
+    assert EVENTS.count("share") > 3
+    assert open_gates(cluster, keyed) == b"moved"
+
+
+def test_failover_gives_the_whole_result_and_lost_slots_an_error() -> None:
+    cluster = make_cluster(3)
+    cluster.kill(3)
+    assert cluster.ask(1, "T.KEYS", "key:") == ALL_KEYS
+    cluster = make_cluster(3, "replication.replicas=1")
+    cluster.kill(3)
+    assert error_of(cluster.ask(1, "T.KEYS", "key:")).startswith("CLUSTERDOWN")
+
+
+@pytest.mark.parametrize(("mode", "starts"), [("same", 2), ("any", 1)])
+def test_rounds_start_again_only_if_they_need_the_same_assignment(mode: str, starts: int) -> None:
+    cluster = make_cluster(2)
+    replies = cluster.send(1, "T.ROUNDS", mode)
+    cluster.wait(lambda: GATES)
+    assert cluster.ask(1, "HYPERCACHE.NODE", "WEIGHT", 2, 1) == b"OK"
+    cluster.run(1.0)
+    assert open_gates(cluster, replies) == b"OK"
+    assert EVENTS.count("begin") == starts
+
+
+def test_node_without_the_plugin_gives_a_clear_error() -> None:
+    cluster = make_cluster(2)
+    cluster.world.plugins = Plugins()
+    cluster.stop(2)
+    cluster.start(2)
+    cluster.wait(lambda: cluster.serving() == [1, 2])
+    assert "needs its plug-in on all cache nodes" in error_of(cluster.ask(1, "T.KEYS", ""))
+
+
+def test_share_reply_may_be_larger_than_a_frame() -> None:
+    assert list(map(len, make_cluster(2).ask(1, "T.KEYS", "", "large"))) == [20 << 20] * 2
