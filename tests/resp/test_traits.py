@@ -39,6 +39,7 @@ EXPECTED = {
         "del exists expire expireat expiretime persist pexpire pexpireat pexpiretime pttl rename renamenx touch ttl type unlink"
     ),
     "USES_STRING_RANGE": "append bitfield bitfield_ro getbit getrange setbit setrange strlen substr",
+    "IS_SHARE_QUERY": "",
     "RESTORES_DUMP": "restore hypercache.restoreparts",
 }
 
