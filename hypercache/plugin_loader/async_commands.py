@@ -61,7 +61,7 @@ class AsyncCommand:
                 # It would start a change of the cluster's state, and could not wait for the outcome.
                 raise CommandError(f"ERR plug-in command '{command.name}' cannot run in a transaction or a script")
             return self._run_to_completion(session, args)
-        if command.cluster_wide and router is not None and router.relays and command.shares is None:
+        if command.cluster_wide and router is not None and router.relays:
             session.later = partial(router.run_on_any, session, command, args)
         else:
             session.later = partial(self.start, session, args)
