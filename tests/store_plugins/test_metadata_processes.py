@@ -11,6 +11,8 @@ import pytest
 from tests.harness.processes import ProcessCluster
 from tests.transfer.data import hypercache
 
+pytestmark = pytest.mark.trial
+
 PLUGIN = """
     from twisted.plugin import IPlugin
     from zope.interface import implementer
@@ -56,7 +58,6 @@ def put(cluster, store, number=1):
     assert cluster.ask(number, "HYPERCACHE.METADATA", "SET", store, "notes", "a name", VALUE) == b"OK"
 
 
-@pytest.mark.trial
 def test_flushes_through_nodes_and_a_proxy_delete_the_entries_before_their_reply(tmp_path):
     with ProcessCluster(tmp_path) as cluster:
         cluster.form()
@@ -72,7 +73,6 @@ def test_flushes_through_nodes_and_a_proxy_delete_the_entries_before_their_reply
                 assert [listed(cluster, each) for each in range(1, 5)] == [{}] * 4
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize("settings", [(), ("persistence.mode=log", "persistence.fsync=always")])
 def test_commands_that_are_pipelined_after_a_flush_wait_for_it(tmp_path, settings):
     with ProcessCluster(tmp_path, *settings) as cluster, cluster.add().client() as client:
@@ -103,7 +103,6 @@ def test_backups_have_the_entries_and_exports_list_them_as_omitted(tmp_path):
         assert listed(target) == dict.fromkeys(("bank", "db3", "other"), VALUE)
 
 
-@pytest.mark.trial
 def test_a_restore_lists_the_entries_of_a_plugin_that_the_cluster_lacks(tmp_path):
     file = tmp_path / "backup"
     with ProcessCluster(tmp_path / "source") as source:
