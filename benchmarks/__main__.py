@@ -30,6 +30,7 @@ NAMES = (
     "storage",
     "transfer",
     "tags",
+    "search",
     "caching",
     "cluster",
     "cluster_clients",

@@ -89,10 +89,12 @@ class IScatterGatherCommand(IAsyncCommand):
     def function(session, arguments):  # noqa: N805
         """Return the first `hypercache.resp.shares.Shares`, or a reply. This runs on the client's node, which may be a proxy.
 
+        With ``cluster_wide``, a proxy forwards the command to a cache node instead.
+
         The primaries run its `hypercache.resp.shares.share_query`, so that each slot is answered exactly once. Its ``join`` gets
         all replies, and returns the reply or the next ``Shares``. If one primary fails, the client gets that error.
 
-        This function and ``join`` may be generators, as for `IAsyncCommand`. Both run again if slots move, so they must not write.
+        This function and ``join`` may be generators, as for `IAsyncCommand`. With ``same_assignment``, both run again if slots move.
         """
 
 

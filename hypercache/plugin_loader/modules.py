@@ -22,9 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
     from types import ModuleType
 
-BUNDLED: Final = frozenset(
-    ("hypercache.plugins.bundled_bloom", "hypercache.plugins.bundled_cuckoo", "hypercache.plugins.bundled_json")
-)
+BUNDLED: Final = frozenset(f"hypercache.plugins.bundled_{name}" for name in ("bloom", "cuckoo", "json", "search"))
 """The plug-in modules that come with HyperCache."""
 
 _PATH_FILE: Final = ".pth"

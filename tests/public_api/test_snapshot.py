@@ -29,6 +29,7 @@ def examples() -> dict[str, str]:
     files = [*(ROOT / "examples").glob("*.py"), *(ROOT / "examples").glob("*/src/**/*.py")]
     files += [*(ROOT / "hypercache/filters").glob("*.py"), *(ROOT / "hypercache/plugins").glob("bundled_*.py")]
     files += (ROOT / "hypercache/json_documents").glob("*.py")
+    files += (ROOT / "hypercache/search").glob("*.py")
     blocks = [block for page in pages() if page.parent.name != "internals" for block in blocks_of(page)]
     return {str(file.relative_to(ROOT)): file.read_text() for file in files} | {block.place: block.text for block in blocks}
 
@@ -40,7 +41,7 @@ def undeclared_imports(code: str) -> set[str]:
         prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
         imported |= {prefix + alias.name for alias in node.names}
     # The bundled plug-ins import their own modules.
-    own = ("hypercache.filters.", "hypercache.json_documents.")
+    own = ("hypercache.filters.", "hypercache.json_documents.", "hypercache.search.")
     return {path for path in imported if not path.startswith(own)} - {each.path for each in DECLARED}
 
 

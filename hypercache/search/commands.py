@@ -1,0 +1,194 @@
+"""The ``FT.*`` commands. They run on the client's node, and ask the primaries with the queries of `shard_queries`.
+
+A proxy has no definitions. So FT.SEARCH and FT.INFO learn an index's prefixes from the answers, and then check the ACL.
+The other commands are ``cluster_wide``, which makes a proxy forward them to a node.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.resp.replies import OK, bulk, set_of
+from hypercache.resp.shares import Shares, call, decode_reply, gather_command, require_key_access
+from hypercache.resp.table import command
+from hypercache.search.arguments import unsupported
+from hypercache.search.catalog import STORAGE_TIER_ERROR, catalog_of, no_such_index
+from hypercache.search.execution import merge
+from hypercache.search.limits import DELETE_BATCH_COUNT, DELETE_TIMEOUT_SECONDS, INDEXES_MAX_COUNT
+from hypercache.search.replies import Statistics, encode_result, info_reply, search_reply
+from hypercache.search.request import Request, parse_request
+from hypercache.search.schema import decode_definition, encode_definition, parse_schema
+from hypercache.search.shard_queries import (
+    Answer,
+    check_numpy,
+    check_reply_size,
+    count_documents,
+    decode_answers,
+    find_matches,
+    list_keys,
+    read_page,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from hypercache.resp.session import Session
+
+_ALREADY_EXISTS: Final = "ERR Index already exists"
+_UNSUPPORTED_COMMANDS: Final = (
+    *("add", "aggregate", "aliasadd", "aliasdel", "aliaslist", "aliasupdate", "alter", "config", "cursor", "del", "dictadd"),
+    *("dictdel", "dictdump", "drop", "explain", "explaincli", "get", "hybrid", "mget", "profile", "spellcheck", "sugadd"),
+    *("sugdel", "sugget", "suglen", "synadd", "syndump", "synupdate", "tagvals"),
+)
+
+_command = partial(gather_command, group="search", belongs="search")
+
+
+@_command(
+    "ft.create",
+    -2,
+    "write denyoom",
+    "Creates an index of hashes or JSON documents.",
+    syntax=(
+        "index [ON:type=(HASH|JSON)] [prefixes={PREFIX:#count prefix...}] [stopwords={STOPWORDS:#count word...}] "
+        "[SCORE:%score] SCHEMA:field..."
+    ),
+    complexity="O(1), then O(N) in the background for N keys",
+    cluster_wide=True,
+)
+def ft_create(session: Session, args: list[bytes]) -> Any:
+    """Store the definition. Each node then builds its own index."""
+    schema, catalog = parse_schema(args[2:]), catalog_of(session)
+    require_key_access(session, schema.prefixes)
+    if catalog.view.has_storage_tier:
+        raise CommandError(STORAGE_TIER_ERROR)
+
+    def store_definition(_: object = None) -> Generator[Any, Any, bytes]:
+        if len(catalog.definitions) >= INDEXES_MAX_COUNT and args[1] not in catalog.definitions:
+            raise CommandError(f"ERR a store can have at most {INDEXES_MAX_COUNT} indexes")
+        if not (yield catalog.view.metadata.compare_and_set(args[1], None, encode_definition(args[2:]))):
+            raise CommandError(_ALREADY_EXISTS)
+        return OK
+
+    return Shares(check_numpy, [], store_definition) if schema.has_vectors else store_definition()
+
+
+@_command(
+    "ft.dropindex",
+    -2,
+    "write",
+    "Drops an index, and with DD deletes its documents.",
+    syntax="index [DD]",
+    complexity="O(1), or with DD O(N) for N documents",
+    cluster_wide=True,
+    timeout=DELETE_TIMEOUT_SECONDS,
+)
+def ft_dropindex(session: Session, args: list[bytes]) -> Any:
+    """Delete the documents first, so that an interrupted command can be repeated."""
+    if [each.upper() for each in args[2:]] not in ([], [b"DD"]):
+        raise CommandError("ERR syntax error: the only option of FT.DROPINDEX is DD")
+    name, deletes_documents, catalog = args[1], len(args) > 2, catalog_of(session)
+    definition = catalog.definitions.get(name)
+    if definition is None:
+        raise no_such_index(name)
+    try:
+        prefixes = decode_definition(definition).prefixes
+    except CommandError:
+        prefixes = (b"",)  # it may cover any key
+    require_key_access(session, prefixes)
+    if deletes_documents:
+        require_key_access(session, prefixes, write=True)
+
+    def drop_definition() -> Generator[Any, Any, bytes]:
+        if not (yield catalog.view.metadata.compare_and_set(name, definition, None)):
+            raise no_such_index(name)
+        return OK
+
+    def delete_from(start: bytes) -> Shares:
+        return Shares(list_keys, [name, definition, start, b"%d" % DELETE_BATCH_COUNT], delete_batch)
+
+    def delete_batch(replies: list[bytes]) -> Generator[Any, Any, bytes | Shares]:
+        keys = sorted(key for answer in decode_answers(replies, list[bytes]) for key in answer)[:DELETE_BATCH_COUNT]
+        if not keys:
+            return (yield from drop_definition())
+        decode_reply((yield call(session, b"DEL", *keys)))
+        return delete_from(keys[-1] + b"\0")
+
+    return delete_from(b"") if deletes_documents else drop_definition()
+
+
+@_command(
+    "ft.search",
+    -3,
+    "readonly",
+    "Searches an index.",
+    syntax=(
+        "index query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [return={RETURN:#count field...}] "
+        "[sortby={SORTBY:field [order=(ASC|DESC)]}] [LIMIT:limit={#offset #count}] [params={PARAMS:#count argument...}] "
+        "[TIMEOUT:#milliseconds] [DIALECT:#dialect]"
+    ),
+    complexity="O(N) for the N documents that match the most selective condition",
+)
+def ft_search(session: Session, args: list[bytes]) -> Shares:
+    """Merge the best matches of each primary, then read the documents of the page."""
+    request = parse_request(args[1:], session.resp)
+    encoded = msgspec.msgpack.encode(request)
+
+    def choose_page(replies: list[bytes]) -> bytes | Shares:
+        answers = _permitted(session, replies)
+        total, keys = merge(request, [each.matches for each in answers if each.matches is not None])
+        if keys and request.has_content and answers[0].results is None:
+            return Shares(read_page, [encoded, *keys], lambda more: _page(session, request, total, keys, _permitted(session, more)))
+        return _page(session, request, total, keys, answers)
+
+    return Shares(find_matches, [encoded], choose_page)
+
+
+def _permitted(session: Session, replies: list[bytes]) -> list[Answer]:
+    answers = decode_answers(replies, Answer)
+    require_key_access(session, {prefix for each in answers for prefix in each.prefixes})
+    return answers
+
+
+def _page(session: Session, request: Request, total: int, keys: list[bytes], answers: list[Answer]) -> bytes:
+    if request.has_content:
+        found = {key: result for each in answers for key, result in (each.results or {}).items()}
+        results = [found[key] for key in keys if key in found]
+    else:
+        results = [encode_result(request.resp, key, None) for key in keys]
+    check_reply_size(session, sum(map(len, results)))
+    return search_reply(request.resp, total - (len(keys) - len(results)), results, has_content=request.has_content)
+
+
+@_command("ft.info", 2, "readonly", "Returns the definition and the size of an index.", syntax="index", complexity="O(1)")
+def ft_info(session: Session, args: list[bytes]) -> Shares:
+    """Add up the counts of the primaries."""
+
+    def join(replies: list[bytes]) -> bytes:
+        nodes = decode_answers(replies, Statistics)
+        schema = decode_definition(nodes[0].definition)
+        require_key_access(session, schema.prefixes)
+        return info_reply(session.resp, args[1], schema, nodes)
+
+    return Shares(count_documents, args[1:], join)
+
+
+@_command("ft._list", 1, "readonly", "Returns the names of the indexes.", complexity="O(N) for N indexes", cluster_wide=True)
+def ft_list(session: Session, args: list[bytes]) -> bytes:
+    """List the indexes of the selected store."""
+    return set_of(session.resp, [bulk(name) for name in sorted(catalog_of(session).definitions)])
+
+
+def _refuse(session: Session, args: list[bytes]) -> bytes:
+    raise unsupported(args[0].decode().upper())
+
+
+REFUSED_COMMANDS: Final = {
+    f"ft_{name}": command(f"ft.{name}", -1, "", "Not supported.", group="search", belongs="search")(_refuse)
+    for name in _UNSUPPORTED_COMMANDS
+}
+"""The other ``FT.*`` commands of Redis. "Unknown command" would make clients report that the whole module is missing."""

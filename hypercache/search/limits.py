@@ -1,0 +1,30 @@
+"""The limits of the search plug-in. A command that exceeds one of the first group fails with an error that states it."""
+
+from typing import Final
+
+INDEXES_MAX_COUNT: Final = 256
+FIELDS_MAX_COUNT: Final = 1024
+DIMENSIONS_MAX_COUNT: Final = 32_768
+# Applies to offset + limit, and to the k of KNN.
+RESULTS_MAX_COUNT: Final = 10_000
+QUERY_MAX_BYTES: Final = 1024 * 1024
+QUERY_NESTING_MAX_COUNT: Final = 64
+# The words, tags and conditions of one query.
+QUERY_TERMS_MAX_COUNT: Final = 16_384
+QUERY_TIMEOUT_SECONDS: Final = 5.0
+DELETE_TIMEOUT_SECONDS: Final = 3600.0
+
+# How long FT.INFO waits for a scan of the existing keys before it reports the progress.
+INFO_WAIT_SECONDS: Final = 0.25
+# The keys that FT.DROPINDEX DD deletes with one command.
+DELETE_BATCH_COUNT: Final = 500
+# A search lets other clients run after this many keys or terms, or fewer if its query is expensive.
+STEP_KEYS_COUNT: Final = 256
+# It does the same after this many simple comparisons, and after reading this much of the documents that it returns.
+STEP_COMPARISONS_COUNT: Final = 4096
+STEP_READ_BYTES: Final = 128 * 1024
+# The vectors that one matrix product covers.
+VECTOR_BLOCK_MAX_BYTES: Final = 8 * 1024 * 1024
+VECTOR_BLOCK_MAX_COUNT: Final = 8192
+# The part of a client's argument that an error repeats.
+QUOTED_MAX_BYTES: Final = 64

@@ -1,0 +1,483 @@
+"""Parses the query language (docs/guide/search.md) against a schema.
+
+The grammar of dialect 2, with white space allowed between symbols::
+
+    query        = union ["=>" "[" "KNN" count "@" field vector {option value} "]" [attributes]]
+    union        = intersection {"|" intersection}
+    intersection = operand {operand}
+    operand      = "-" operand | "(" union ")" | "*" | "ismissing(@" field ")" | "@" field condition | phrase | word
+    condition    = ":{" tag {"|" tag} "}" | ":[" limit [limit] "]" | comparison number | {"|" field} ":" operand
+                 | ":[" "VECTOR_RANGE" radius vector "]" [attributes]
+    attributes   = "=>" "{" {"$" name ":" value [";"]} "}"
+
+In dialect 1, consecutive words are one operand, and a union binds more tightly than an intersection.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.search.arguments import decode, encode, parse_count, parse_number, quoted, to_number, unsupported
+from hypercache.search.documents import normalize_tag
+from hypercache.search.limits import QUERY_MAX_BYTES, QUERY_NESTING_MAX_COUNT, QUERY_TERMS_MAX_COUNT, RESULTS_MAX_COUNT
+from hypercache.search.query import (
+    EVERYTHING,
+    Condition,
+    Distance,
+    Intersection,
+    Missing,
+    Nearest,
+    Negation,
+    NumberRange,
+    Phrase,
+    Query,
+    TagPattern,
+    Tags,
+    Union,
+    VectorRange,
+    WordPattern,
+)
+from hypercache.search.schema import NUMERIC, TAG, TEXT, VECTOR, Field, Schema
+from hypercache.search.text import WORD_CHARACTER, fold_case, split_words, unescape
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from hypercache.search.request import Request
+
+_NAME: Final = re.compile(WORD_CHARACTER + "++")
+_PARAMETER: Final = re.compile(rf"\$({WORD_CHARACTER}++)")
+# Words with the punctuation between them that is no operator, as in "don't", "e-mail" or "ann@example.org".
+_WORDS: Final = re.compile(rf"(\*?)({WORD_CHARACTER}(?:{WORD_CHARACTER}|[-.,'/;!#&+^?<`]|[@:](?={WORD_CHARACTER}))*+)(\*?)")
+_PUNCTUATION: Final = re.compile(r"[\s.,/;!#&+^?`]*+")
+_PHRASE: Final = re.compile(r"""(["'])((?:(?!\1)[^\\]|\\.)*+)\1""", re.DOTALL)
+_TAG: Final = re.compile(r"((?:[^\\|{}*]|\\.)*+)(\*?)", re.DOTALL)
+_VALUE: Final = re.compile(r"(?:[^\s\\\[\](){},;|]|\\.)++", re.DOTALL)
+_COMPARISON: Final = re.compile(r"[<>=!]=|[<>]")
+_MISSING: Final = re.compile(r"ismissing\s*\(\s*@", re.IGNORECASE)
+_SPACE: Final = re.compile(r"\s*+")
+_OPERAND_ENDS: Final = (")", "|", "=>")
+_UNSUPPORTED_OPERATORS: Final = {"%": "fuzzy matching (%)", "~": "the optional operator (~)", "w'": "wildcard matching (w'...')"}
+_INNER_WILDCARD: Final = "a wildcard (*) in the middle of a term"
+
+# These options tune speed and recall. An exact search satisfies any value.
+_TUNING: Final = frozenset(("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE"))
+# Each vector of a query is copied, so it counts towards the limit on terms.
+_DIMENSIONS_PER_TERM: Final = 64
+
+
+def parse_query(schema: Schema, request: Request) -> Query:
+    """Parse the query of a request. Raises CommandError."""
+    if len(request.query) > QUERY_MAX_BYTES:
+        raise CommandError(f"ERR a query can have at most {QUERY_MAX_BYTES} bytes")
+    return _Parser(schema, request).parse()
+
+
+class _Scanner:
+    """A position in a query. Each method first skips white space."""
+
+    def __init__(self, text: str, parameters: Mapping[bytes, bytes]) -> None:
+        self.text = text
+        self.position = 0
+        self._parameters = parameters
+
+    def match(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
+        self.skip(_SPACE)
+        found = pattern.match(self.text, self.position)
+        if found is not None:
+            self.position = found.end()
+        return found
+
+    def require(self, pattern: re.Pattern[str], expected: str) -> re.Match[str]:
+        found = self.match(pattern)
+        if found is None:
+            raise self.error(f"expected {expected}")
+        return found
+
+    def skip(self, pattern: re.Pattern[str]) -> None:
+        if found := pattern.match(self.text, self.position):
+            self.position = found.end()
+
+    def is_at(self, symbols: str | tuple[str, ...]) -> bool:
+        self.skip(_SPACE)
+        return self.text.startswith(symbols, self.position)
+
+    def is_at_end(self) -> bool:
+        self.skip(_SPACE)
+        return self.position == len(self.text)
+
+    def accept(self, symbol: str) -> bool:
+        is_next = self.is_at(symbol)
+        self.position += len(symbol) * is_next
+        return is_next
+
+    def expect(self, symbol: str) -> None:
+        if not self.accept(symbol):
+            raise self.error(f"expected '{symbol}'")
+
+    def parameter(self) -> bytes | None:
+        """Consume ``$name`` if it is next, and return its value."""
+        found = self.match(_PARAMETER)
+        if found is None:
+            return None
+        name = encode(unescape(found[1]))
+        if name not in self._parameters:
+            raise CommandError(f"ERR No such parameter {quoted(name)}")
+        return self._parameters[name]
+
+    def value(self, expected: str) -> bytes:
+        """Consume a parameter or a literal."""
+        value = self.parameter()
+        return encode(unescape(self.require(_VALUE, expected)[0])) if value is None else value
+
+    def error(self, reason: str) -> CommandError:
+        place = "at the end" if self.is_at_end() else f"near {quoted(encode(self.text[self.position :]))}"
+        return CommandError(f"ERR Syntax error at offset {self.position} {place}: {reason}")
+
+
+class _Parser:
+    """Recursive descent. ``scope`` is the text fields of the enclosing ``@field:``. A result of None stands for stop words."""
+
+    def __init__(self, schema: Schema, request: Request) -> None:
+        self._schema = schema
+        self._input = _Scanner(decode(request.query), request.parameters)
+        self._is_dialect_1 = request.dialect == 1
+        self._stop_words = schema.stop_words if request.skips_stop_words else frozenset()
+        self._text_fields = [each for each in schema.fields.values() if each.type == TEXT and "NOINDEX" not in each.flags]
+        self._distances: dict[bytes, Distance] = {}
+        self._depth = 0
+        self._terms = 0
+
+    def parse(self) -> Query:
+        condition = None if self._input.is_at_end() else self._expression(None)
+        nearest = self._nearest() if self._input.accept("=>") else None
+        if not self._input.is_at_end():
+            raise self._input.error("expected the end of the query")
+        return Query(condition or Union(()), nearest, self._distances)
+
+    # Operators
+
+    def _expression(self, scope: Sequence[Field] | None) -> Condition | None:
+        """Parse operands up to a closing parenthesis or the end."""
+        # In dialect 2 these are the intersections of a union, in dialect 1 the unions of an intersection.
+        groups = [[self._operand(scope)]]
+        while True:
+            self._input.skip(_PUNCTUATION)
+            is_alternative = self._input.accept("|")
+            if not is_alternative and (self._input.is_at_end() or self._input.is_at(_OPERAND_ENDS)):
+                break
+            if is_alternative != self._is_dialect_1:
+                groups.append([])
+            groups[-1].append(self._operand(scope))
+        inner, outer = (Union, Intersection) if self._is_dialect_1 else (Intersection, Union)
+        return _combine(outer, [_combine(inner, group) for group in groups])
+
+    def _operand(self, scope: Sequence[Field] | None) -> Condition | None:
+        self._count_terms(1)
+        if self._input.accept("@"):
+            result: Condition | None = self._field_condition()
+        elif self._input.is_at(("-", "(")):
+            result = self._nested(scope)
+        elif self._input.match(_MISSING):
+            result = self._missing()
+        else:
+            result = self._text(scope)
+        start = self._input.position
+        if self._input.accept("=>") and self._input.accept("{"):
+            self._input.expect("$")
+            raise unsupported(f"the query attribute {quoted(b'$' + encode(self._input.require(_NAME, 'a name')[0]))}")
+        self._input.position = start
+        return result
+
+    def _nested(self, scope: Sequence[Field] | None) -> Condition | None:
+        self._depth += 1
+        if self._depth > QUERY_NESTING_MAX_COUNT:
+            raise CommandError(f"ERR a query can be nested at most {QUERY_NESTING_MAX_COUNT} levels deep")
+        if self._input.accept("-"):
+            operand = self._operand(scope)
+            result: Condition | None = operand and Negation(operand)
+        else:
+            self._input.expect("(")
+            result = self._expression(scope)
+            self._input.expect(")")
+        self._depth -= 1
+        return result
+
+    def _count_terms(self, count: int) -> None:
+        self._terms += count
+        if self._terms > QUERY_TERMS_MAX_COUNT:
+            raise CommandError(f"ERR a query can have at most {QUERY_TERMS_MAX_COUNT} terms")
+
+    # Fields
+
+    def _field(self) -> Field:
+        name = encode(unescape(self._input.require(_NAME, "a field name")[0]))
+        field = self._schema.fields.get(name)
+        if field is None:
+            raise CommandError(f"ERR Unknown field {quoted(name)}")
+        if "NOINDEX" in field.flags:
+            raise CommandError(f"ERR field {quoted(name)} is declared with NOINDEX and cannot be searched")
+        return field
+
+    def _field_condition(self) -> Condition:
+        fields = [self._field()]
+        if comparison := self._input.match(_COMPARISON):
+            return self._comparison(_typed(fields[0], NUMERIC), comparison[0])
+        while self._input.accept("|"):
+            self._count_terms(1)
+            fields.append(self._field())
+        self._input.expect(":")
+        if len(fields) == 1 and self._input.accept("{"):
+            return self._tags(_typed(fields[0], TAG))
+        if len(fields) == 1 and self._input.accept("["):
+            return self._vector_range(fields[0]) if fields[0].type == VECTOR else self._number_range(_typed(fields[0], NUMERIC))
+        return self._scoped_text([_typed(each, TEXT) for each in fields])
+
+    def _missing(self) -> Condition:
+        field = self._field()
+        self._input.expect(")")
+        _require_flag(field, "INDEXMISSING", "ismissing")
+        return Missing(field.position)
+
+    # Text
+
+    def _scoped_text(self, scope: Sequence[Field]) -> Condition:
+        """Parse what follows ``@field:``. If that is only stop words they count, or the condition would match too much."""
+        if self._input.is_at("@"):
+            raise self._input.error("expected a word or a phrase")
+        start, stop_words = self._input.position, self._stop_words
+        result = self._alternatives(scope)
+        if result is None:
+            self._input.position, self._stop_words = start, frozenset()
+            result = self._alternatives(scope)
+            self._stop_words = stop_words
+        return result or Union(())
+
+    def _alternatives(self, scope: Sequence[Field]) -> Condition | None:
+        """Parse one operand. In dialect 1, the field also applies to the words after a ``|``."""
+        operands = [self._operand(scope)]
+        while self._is_dialect_1:
+            start = self._input.position
+            if not self._input.accept("|") or not self._is_at_words():
+                self._input.position = start
+                break
+            operands.append(self._operand(scope))
+        return _combine(Union, operands)
+
+    def _is_at_words(self) -> bool:
+        text = self._input.text
+        if self._input.is_at(tuple(_UNSUPPORTED_OPERATORS)) or _MISSING.match(text, self._input.position):
+            return False
+        return _WORDS.match(text, self._input.position) is not None
+
+    def _text(self, scope: Sequence[Field] | None) -> Condition | None:
+        fields = self._text_fields if scope is None else scope
+        for operator, name in _UNSUPPORTED_OPERATORS.items():
+            if self._input.is_at(operator):
+                raise unsupported(name)
+        if phrase := self._input.match(_PHRASE):
+            if not phrase[2]:
+                for field in scope or ():
+                    _require_flag(field, "INDEXEMPTY", "a search for an empty value")
+                return self._phrase([each for each in fields if "INDEXEMPTY" in each.flags], [""])
+            return self._phrase(fields, split_words(phrase[2]))
+        if (value := self._input.parameter()) is not None:
+            return self._words(fields, split_words(decode(value)), False, self._accept_adjacent("*"))
+        if not self._is_at_words():
+            if self._input.accept("*"):
+                return EVERYTHING
+            raise self._input.error("expected a word, a phrase or a condition")
+        operands = [self._word(fields)]
+        while self._is_dialect_1 and self._is_at_words():
+            operands.append(self._word(fields))
+        return _combine(Intersection, operands)
+
+    def _accept_adjacent(self, symbol: str) -> bool:
+        return self._input.text.startswith(symbol, self._input.position) and self._input.accept(symbol)
+
+    def _word(self, fields: Sequence[Field]) -> Condition | None:
+        found = self._input.require(_WORDS, "a word")
+        if found[3] and _NAME.match(self._input.text, found.end()):
+            raise unsupported(_INNER_WILDCARD)
+        return self._words(fields, split_words(found[2]), bool(found[1]), bool(found[3]))
+
+    def _words(self, fields: Sequence[Field], words: list[str], open_start: bool, open_end: bool) -> Condition | None:
+        """Return the condition that all words occur. The asterisks belong to the first and the last word."""
+        self._count_terms(len(words) * max(len(fields), 1) - 1 if words else 0)
+        operands: list[Condition] = []
+        for number, word in enumerate(words):
+            ends = open_start and number == 0, open_end and number == len(words) - 1
+            if any(ends):
+                operands.append(_any_of([WordPattern(each.position, word, *ends) for each in fields]))
+            elif word not in self._stop_words:
+                operands.append(_any_of([Phrase(each.position, (word,)) for each in fields]))
+        return _combine(Intersection, operands) if words else Union(())
+
+    def _phrase(self, fields: Sequence[Field], words: list[str]) -> Condition:
+        self._count_terms(len(words) * len(fields))
+        return _any_of([Phrase(each.position, tuple(words)) for each in fields if words])
+
+    # Tags
+
+    def _tags(self, field: Field) -> Condition:
+        alternatives = [self._tag(field)]
+        while self._input.accept("|"):
+            self._count_terms(1)
+            alternatives.append(self._tag(field))
+        self._input.expect("}")
+        tags = frozenset(each for each in alternatives if isinstance(each, str))
+        if "" in tags:
+            _require_flag(field, "INDEXEMPTY", "a search for an empty value")
+        patterns = [each for each in alternatives if not isinstance(each, str)]
+        return _any_of([Tags(field.position, tags), *patterns] if tags else patterns)
+
+    def _tag(self, field: Field) -> str | Condition:
+        if phrase := self._input.match(_PHRASE):
+            return normalize_tag(field, unescape(phrase[2]))
+        open_start = self._input.accept("*")
+        if (value := self._input.parameter()) is not None:
+            text, open_end = decode(value), self._input.accept("*")
+        else:
+            found = self._input.require(_TAG, "a tag")
+            text, open_end = unescape(found[1]), bool(found[2])
+            if not text and not open_start:
+                raise self._input.error("expected a tag")
+        if open_end and not self._input.is_at(("|", "}")) and not self._input.is_at_end():
+            raise unsupported(_INNER_WILDCARD)
+        if not open_start and not open_end:
+            return normalize_tag(field, text)
+        text = text if open_end else text.rstrip()
+        return TagPattern(field.position, text if "CASESENSITIVE" in field.flags else fold_case(text), open_start, open_end)
+
+    # Numbers
+
+    def _number(self) -> float:
+        sign = -1 if self._input.is_at("-$") and self._input.accept("-") else 1
+        value = self._input.value("a number")
+        number = to_number(value)
+        if number is None:
+            raise self._input.error(f"{quoted(value)} is not a number")
+        return sign * number
+
+    def _number_range(self, field: Field) -> Condition:
+        excludes_low = self._input.accept("(")
+        low = self._number()
+        if not excludes_low and self._input.accept("]"):
+            return _between(field, low, low)
+        self._input.accept(",")
+        excludes_high = self._input.accept("(")
+        high = self._number()
+        self._input.expect("]")
+        return _between(field, low, high, excludes_low, excludes_high)
+
+    def _comparison(self, field: Field, operator: str) -> Condition:
+        number = self._number()
+        if operator in ("==", "!="):
+            return _between(field, number, number) if operator == "==" else Negation(_between(field, number, number))
+        if operator.startswith("<"):
+            return _between(field, -math.inf, number, excludes_high=operator == "<")
+        return _between(field, number, math.inf, excludes_low=operator == ">")
+
+    # Vectors
+
+    def _keyword(self, expected: str) -> str:
+        return self._input.require(_NAME, expected)[0].upper()
+
+    def _vector_range(self, field: Field) -> Condition:
+        if self._keyword("VECTOR_RANGE") != "VECTOR_RANGE":
+            raise self._input.error("expected VECTOR_RANGE")
+        radius = parse_number(self._input.value("a radius"), "the radius")
+        distance = self._distance(field)
+        self._input.expect("]")
+        if name := self._attributes():
+            self._name_distance(name, distance)
+        return VectorRange(distance, radius)
+
+    def _nearest(self) -> Nearest:
+        self._input.expect("[")
+        if self._keyword("KNN") != "KNN":
+            raise self._input.error("expected KNN")
+        count = parse_count(self._input.value("the number of neighbors"), "the k of KNN")
+        if count > RESULTS_MAX_COUNT:
+            raise CommandError(f"ERR the k of KNN can be at most {RESULTS_MAX_COUNT}")
+        self._input.expect("@")
+        field = _typed(self._field(), VECTOR)
+        distance, name = self._distance(field), b"__%b_score" % field.name
+        while not self._input.accept("]"):
+            name = self._vector_option(self._keyword("an option or ']'")) or name
+        self._name_distance(self._attributes() or name, distance)
+        return Nearest(distance, count)
+
+    def _distance(self, field: Field) -> Distance:
+        from hypercache.search.vectors import Target
+
+        assert field.vector is not None
+        blob = self._input.parameter()
+        if blob is None:
+            raise self._input.error("expected a parameter with the vector, such as $vector")
+        self._count_terms(field.vector.dimensions // _DIMENSIONS_PER_TERM)
+        try:
+            return Distance(field.position, field.vector.dimensions, Target(field.vector, blob))
+        except ValueError as error:
+            raise CommandError(f"ERR invalid query vector for field {quoted(field.name)}: {error}") from None
+
+    def _attributes(self) -> bytes | None:
+        """Parse the attributes of a vector search, if any. Returns the name that they give to the distance."""
+        start, name = self._input.position, None
+        if not (self._input.accept("=>") and self._input.accept("{")):
+            self._input.position = start
+            return None
+        while not self._input.accept("}"):
+            self._input.expect("$")
+            option = self._keyword("an attribute")
+            self._input.expect(":")
+            name = self._vector_option(option) or name
+            self._input.accept(";")
+        return name
+
+    def _vector_option(self, option: str) -> bytes | None:
+        """Parse an option's value. Returns it if it is the name of the distance."""
+        self._count_terms(1)
+        if option not in _TUNING and option not in ("AS", "YIELD_DISTANCE_AS"):
+            raise unsupported(f"the vector search option {quoted(encode(option))}")
+        value = self._input.value(f"a value for {option}")
+        if option in _TUNING and option != "HYBRID_POLICY":
+            parse_number(value, option)
+        return None if option in _TUNING else value
+
+    def _name_distance(self, name: bytes, distance: Distance) -> None:
+        if name in self._schema.fields or name in self._distances:
+            raise CommandError(f"ERR the name {quoted(name)} of the distance is already in use")
+        self._distances[name] = distance
+
+
+def _combine(operator: type[Intersection | Union], operands: Iterable[Condition | None]) -> Condition | None:
+    present = [each for each in operands if each is not None]
+    if len(present) < 2:
+        return present[0] if present else None
+    return operator(tuple(present))
+
+
+def _any_of(operands: Sequence[Condition]) -> Condition:
+    return _combine(Union, operands) or Union(())
+
+
+def _between(field: Field, low: float, high: float, excludes_low: bool = False, excludes_high: bool = False) -> Condition:
+    if (excludes_low and low == math.inf) or (excludes_high and high == -math.inf):
+        return Union(())
+    low = math.nextafter(low, math.inf) if excludes_low else low
+    return NumberRange(field.position, low, math.nextafter(high, -math.inf) if excludes_high else high)
+
+
+def _typed(field: Field, expected: str) -> Field:
+    if field.type != expected:
+        raise CommandError(f"ERR Syntax error: field {quoted(field.name)} is of type {field.type}, but is queried as {expected}")
+    return field
+
+
+def _require_flag(field: Field, flag: str, purpose: str) -> None:
+    if flag not in field.flags:
+        raise CommandError(f"ERR {purpose} needs {flag} in the definition of field {quoted(field.name)}")

@@ -1,0 +1,102 @@
+"""Encodes the replies of FT.SEARCH and FT.INFO in the shapes of Redis 8. ``resp`` is the client's protocol version."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.resp.replies import array, bulk, bulks, double, integer, mapping, simple
+from hypercache.search.arguments import encode
+from hypercache.search.schema import TAG, TEXT, Field, Schema
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+_MIB: Final = 1024 * 1024
+_NO_FAILURE: Final = (b"N/A", b"N/A")
+
+
+class Statistics(msgspec.Struct):
+    """What one node reports about an index. The counts cover the slots that it answers for."""
+
+    definition: bytes
+    documents: int
+    failures: int
+    last_failure: tuple[bytes, bytes] | None  # the key and the reason
+    progress: float
+    used_bytes: int
+    vector_bytes: int
+
+
+def _map(resp: int, values: Mapping[bytes, bytes]) -> bytes:
+    return mapping(resp, [(simple(name), value) for name, value in values.items()])
+
+
+def format_distance(distance: float) -> bytes:
+    """Return a distance as the value of a field."""
+    return b"%.12g" % distance
+
+
+def encode_result(resp: int, key: bytes, fields: Sequence[tuple[bytes, bytes]] | None) -> bytes:
+    """Encode one document for `search_reply`. ``fields`` is None with NOCONTENT."""
+    content = b"" if fields is None else mapping(resp, [(bulk(name), bulk(value)) for name, value in fields])
+    if resp == 2:
+        return bulk(key) + content
+    attributes = {} if fields is None else {b"extra_attributes": content}
+    return _map(resp, {b"id": bulk(key), **attributes, b"values": array(())})
+
+
+def search_reply(resp: int, total: int, results: Sequence[bytes], *, has_content: bool) -> bytes:
+    """Encode the reply to FT.SEARCH."""
+    if resp == 2:
+        return b"".join((b"*%d\r\n" % (1 + len(results) * (1 + has_content)), integer(total), *results))
+    start = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % len(results)
+    return b"".join((start, *results, b"+total_results\r\n%b+warning\r\n*0\r\n" % integer(total)))
+
+
+def info_reply(resp: int, name: bytes, schema: Schema, nodes: Sequence[Statistics]) -> bytes:
+    """Encode the reply to FT.INFO."""
+    failures, progress = integer(sum(each.failures for each in nodes)), min(each.progress for each in nodes)
+    failed_key, reason = next((each.last_failure for each in nodes if each.last_failure), _NO_FAILURE)
+    definition = {
+        b"key_type": simple(b"JSON" if schema.is_json else b"HASH"),
+        b"prefixes": bulks(schema.prefixes),
+        b"default_score": double(resp, schema.score),
+    }
+    errors = {b"indexing failures": failures, b"last indexing error": bulk(reason), b"last indexing error key": bulk(failed_key)}
+    values = {
+        b"index_name": bulk(name),
+        b"index_options": array(()),
+        b"index_definition": _map(resp, definition),
+        b"attributes": array([_attribute(resp, field) for field in schema.fields.values()]),
+        b"num_docs": integer(sum(each.documents for each in nodes)),
+        b"vector_index_sz_mb": double(resp, sum(each.vector_bytes for each in nodes) / _MIB),
+        b"total_index_memory_sz_mb": double(resp, sum(each.used_bytes for each in nodes) / _MIB),
+        b"hash_indexing_failures": failures,
+        b"indexing": integer(progress < 1),
+        b"percent_indexed": double(resp, progress),
+        b"Index Errors": _map(resp, errors),
+    }
+    if schema.declared_stop_words is not None:
+        values[b"stopwords_list"] = bulks(sorted(map(encode, schema.declared_stop_words)))
+    return _map(resp, values)
+
+
+def _attribute(resp: int, field: Field) -> bytes:
+    values = {b"identifier": bulk(field.identifier), b"attribute": bulk(field.name), b"type": simple(field.type.encode())}
+    if field.type == TAG:
+        values[b"SEPARATOR"] = bulk(encode(field.separator))
+    elif field.type == TEXT:
+        values[b"WEIGHT"] = double(resp, field.weight)
+    elif (vector := field.vector) is not None:
+        values[b"algorithm"] = simple(vector.algorithm.encode())
+        values[b"data_type"] = simple(vector.data_type.encode())
+        values[b"dim"] = integer(vector.dimensions)
+        values[b"distance_metric"] = simple(vector.metric.encode())
+        if vector.algorithm == "HNSW":
+            values |= {b"M": integer(vector.m), b"ef_construction": integer(vector.ef_construction)}
+    flags = [simple(flag.encode()) for flag in field.flags]
+    if resp == 2:
+        return array([*(part for name, value in values.items() for part in (simple(name), value)), *flags])
+    return _map(resp, {**values, b"flags": array(flags)})

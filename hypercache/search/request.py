@@ -1,0 +1,88 @@
+"""The arguments of FT.SEARCH. They can be parsed without the schema, which a proxy does not have."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.search.arguments import Arguments, unsupported
+from hypercache.search.limits import FIELDS_MAX_COUNT, QUERY_TIMEOUT_SECONDS, RESULTS_MAX_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+class Request(msgspec.Struct):
+    """One search."""
+
+    index: bytes
+    query: bytes
+    resp: int  # the client's protocol version
+    parameters: dict[bytes, bytes] = {}
+    dialect: int = 1
+    skips_stop_words: bool = True
+    sort_by: bytes | None = None
+    is_descending: bool = False
+    offset: int = 0
+    limit: int = 10
+    has_content: bool = True
+    returned: dict[bytes, bytes] | None = None  # the field or path for each name in the reply; None for whole documents
+    timeout: float = QUERY_TIMEOUT_SECONDS
+
+    @property
+    def end(self) -> int:
+        """The number of best matches that contain the requested page."""
+        return self.offset + self.limit if self.limit else 0
+
+
+def parse_request(args: Sequence[bytes], resp: int) -> Request:
+    """Parse the arguments after the command name. Raises CommandError."""
+    request, arguments = Request(args[0], args[1], resp), Arguments(args[2:])
+    while arguments:
+        _parse_option(arguments, request)
+    if request.returned == {}:
+        request.has_content = False
+    return request
+
+
+def _parse_option(arguments: Arguments, request: Request) -> None:
+    match option := arguments.keyword():
+        case "NOCONTENT":
+            request.has_content = False
+        case "NOSTOPWORDS":
+            request.skips_stop_words = False
+        case "VERBATIM":
+            pass  # turns off stemming, which is never on
+        case "RETURN":
+            request.returned = _parse_returned(Arguments(arguments.counted(option)), request.returned or {})
+        case "SORTBY":
+            request.sort_by = arguments.take(option).removeprefix(b"@")
+            request.is_descending = not arguments.accept("ASC") and arguments.accept("DESC")
+        case "LIMIT":
+            request.offset, request.limit = arguments.count("the offset of LIMIT"), arguments.count("the count of LIMIT")
+            if request.offset + request.limit > RESULTS_MAX_COUNT:
+                raise CommandError(f"ERR LIMIT exceeds maximum of {RESULTS_MAX_COUNT} for offset + count")
+        case "PARAMS":
+            pairs = arguments.counted(option)
+            if len(pairs) % 2:
+                raise CommandError("ERR PARAMS needs pairs of a name and a value")
+            request.parameters.update(zip(pairs[::2], pairs[1::2], strict=True))
+        case "DIALECT":
+            request.dialect = arguments.count(option)
+            if request.dialect not in (1, 2):
+                raise unsupported(f"DIALECT {request.dialect}")
+        case "TIMEOUT":
+            request.timeout = min(arguments.count(option) / 1000, QUERY_TIMEOUT_SECONDS) or QUERY_TIMEOUT_SECONDS
+        case _:
+            raise unsupported(f"the FT.SEARCH option {option}")
+
+
+def _parse_returned(arguments: Arguments, returned: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    while arguments:
+        source = arguments.take("RETURN")
+        returned.setdefault(arguments.take("AS") if arguments.accept("AS") else source, source)
+        if len(returned) > FIELDS_MAX_COUNT:
+            raise CommandError(f"ERR RETURN can have at most {FIELDS_MAX_COUNT} fields")
+    return returned

@@ -1,0 +1,190 @@
+"""What each primary does for an ``FT.*`` command. Arguments and answers are MessagePack, to which later releases may add fields."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from time import monotonic
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.resp.replies import OK, bulk
+from hypercache.resp.shares import owned_slots, share_query
+from hypercache.search.arguments import encode
+from hypercache.search.catalog import Indexer, catalog_of, no_such_index
+from hypercache.search.documents import Document, Projection, read_content
+from hypercache.search.execution import Matches, Search, batch_size, first_keys, merge
+from hypercache.search.limits import INFO_WAIT_SECONDS, QUERY_TIMEOUT_SECONDS, STEP_READ_BYTES
+from hypercache.search.query_parser import parse_query
+from hypercache.search.replies import Statistics, encode_result, format_distance
+from hypercache.search.request import Request
+from hypercache.search.vector_support import require_numpy
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from hypercache.resp.session import Session
+    from hypercache.search.query import Query
+
+_T = TypeVar("_T")
+
+
+class Answer(msgspec.Struct):
+    """One primary's part of a search. The client's node checks the user's access to ``prefixes``, which only primaries know."""
+
+    prefixes: tuple[bytes, ...]
+    matches: Matches | None = None
+    results: dict[bytes, bytes] | None = None  # by key, encoded for the client; a document that no longer matches is left out
+
+
+def decode_answers(replies: list[bytes], answer_type: type[_T]) -> list[_T]:
+    """Decode the replies of a query of this module."""
+    return [msgspec.msgpack.decode(memoryview(reply)[reply.index(b"\n") + 1 : -2], type=answer_type) for reply in replies]
+
+
+def check_reply_size(session: Session, size: int) -> None:
+    """Raise CommandError if the documents of a reply exceed the output limit."""
+    if size > session.settings.resp.output_max:
+        raise CommandError("ERR the reply would be larger than resp.output_max; use LIMIT or RETURN")
+
+
+def _reply(answer: Any) -> bytes:
+    return bulk(msgspec.msgpack.encode(answer))
+
+
+def _within(seconds: float, steps: Generator[None, None, _T]) -> Generator[None, None, _T]:
+    """Run ``steps``, and raise CommandError after ``seconds``."""
+    deadline = monotonic() + seconds
+    with closing(steps):
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                result: _T = end.value
+                return result
+            if monotonic() > deadline:
+                raise CommandError(f"ERR Timeout limit was reached: the search took more than {seconds:g} s")
+            yield
+
+
+class _LocalSearch:
+    """One request on this node's slots."""
+
+    def __init__(self, session: Session, request: Request) -> None:
+        self._session = session
+        self._request = request
+        self._owned = owned_slots(session)
+        self.indexer: Indexer = catalog_of(session).indexer(request.index)
+        self._schema = self.indexer.index.schema
+        self._query: Query = parse_query(self._schema, request)
+        self._projection = Projection(self._schema, request.returned)
+
+    def find(self) -> Generator[None, None, Answer]:
+        """Find the best matches. A node that answers for all slots also reads the page, which saves the second round."""
+        request = self._request
+        matches = yield from Search(self.indexer.index, request, self._query).run(self._owned)
+        if self._owned is not None or not request.has_content:
+            return Answer(self._schema.prefixes, matches)
+        answer = yield from self.read(merge(request, [matches])[1])
+        answer.matches = matches
+        return answer
+
+    def read(self, keys: list[bytes]) -> Generator[None, None, Answer]:
+        """Encode those of the documents that this node answers for, and that still match."""
+        results: dict[bytes, bytes] = {}
+        step, reply_bytes, position = batch_size(self._query), 0, 0
+        while position < len(keys):
+            if position:
+                yield
+            yield from self.indexer.subscription.catch_up(self._request.timeout)
+            batch = keys[position : position + step]
+            documents = self._still_matching(batch)
+            distances, read_bytes = self._distances(documents), 0
+            for key in batch:
+                position += 1
+                content = self._content(key) if key in distances else None
+                if content is not None:
+                    results[key] = encode_result(self._request.resp, key, self._projection.fields(content, distances[key]))
+                    reply_bytes += len(results[key])
+                    check_reply_size(self._session, reply_bytes)
+                    read_bytes += len(content if isinstance(content, bytes) else results[key])
+                    if read_bytes > STEP_READ_BYTES:
+                        break
+        return Answer(self._schema.prefixes, results=results)
+
+    def _content(self, key: bytes) -> Any:
+        return read_content(self.indexer.view, self._schema, key, self._projection.hash_fields)
+
+    def _still_matching(self, keys: list[bytes]) -> list[Document]:
+        owned, documents = self._owned, map(self.indexer.index.documents.get, keys)
+        return self._query.condition.select([each for each in documents if each and (owned is None or owned[each.slot])])
+
+    def _distances(self, documents: list[Document]) -> dict[bytes, dict[bytes, bytes]]:
+        """Return the named distances of each document."""
+        fields: dict[bytes, dict[bytes, bytes]] = {each.key: {} for each in documents}
+        for name, distance in self._query.distances.items():
+            for value, document in distance.measure(documents):
+                fields[document.key][name] = format_distance(value)
+        return fields
+
+
+@share_query("ft.search-find")
+def find_matches(session: Session, arguments: list[bytes]) -> Generator[None, None, bytes]:
+    """Answer a `Request` with the count and the best matches."""
+    request = msgspec.msgpack.decode(arguments[0], type=Request)
+    search = _LocalSearch(session, request)
+    yield from search.indexer.subscription.catch_up(request.timeout)
+    return _reply((yield from _within(request.timeout, search.find())))
+
+
+@share_query("ft.search-read")
+def read_page(session: Session, arguments: list[bytes]) -> Generator[None, None, bytes]:
+    """Answer a `Request` and the keys of its page with the documents."""
+    request = msgspec.msgpack.decode(arguments[0], type=Request)
+    search = _LocalSearch(session, request)
+    yield from search.indexer.subscription.catch_up(request.timeout)
+    return _reply((yield from _within(request.timeout, search.read(arguments[1:]))))
+
+
+@share_query("ft.info-count")
+def count_documents(session: Session, arguments: list[bytes]) -> Generator[None, None, bytes]:
+    """Answer the name of an index with its `Statistics`. During a long scan, they are those of the keys scanned so far."""
+    catalog, (name,) = catalog_of(session), arguments
+    indexer = catalog.indexer(name)
+    try:
+        yield from indexer.subscription.catch_up(INFO_WAIT_SECONDS)
+    except CommandError:
+        if catalog.indexer(name).subscription.progress == 1:
+            yield from catalog.indexer(name).subscription.catch_up(QUERY_TIMEOUT_SECONDS)
+    indexer, owned = catalog.indexer(name), owned_slots(session)
+    index, failure = indexer.index, indexer.index.last_failure(owned)
+    return _reply(
+        Statistics(
+            definition=catalog.definitions[name],
+            documents=index.count_documents(owned),
+            failures=index.count_failures(owned),
+            last_failure=failure and (failure[0], encode(failure[1])),
+            progress=indexer.subscription.progress,
+            used_bytes=index.used_bytes,
+            vector_bytes=sum(each.used_bytes for each in index.vectors.values()),
+        )
+    )
+
+
+@share_query("ft.dropindex-keys")
+def list_keys(session: Session, arguments: list[bytes]) -> Generator[None, None, bytes]:
+    """Answer ``index definition start count`` with the first keys from ``start`` on, if the index still has that definition."""
+    catalog, (name, definition, start, count) = catalog_of(session), arguments
+    if catalog.definitions.get(name) != definition:
+        raise no_such_index(name)
+    indexer = catalog.indexer(name)
+    yield from indexer.subscription.catch_up(QUERY_TIMEOUT_SECONDS)
+    return _reply((yield from first_keys(indexer.index, owned_slots(session), start, int(count))))
+
+
+@share_query("ft.create-check")
+def check_numpy(session: Session, arguments: list[bytes]) -> bytes:
+    """Fail unless this node can index vectors."""
+    require_numpy()
+    return OK

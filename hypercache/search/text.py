@@ -1,0 +1,51 @@
+"""Splits text into words, in the same way for documents and queries."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+# The default stop words of Redis.
+_STOP_WORDS: Final = (
+    "a an and are as at be but by for if in into is it no not of on or such that the their then there these they this to was "
+    "will with"
+)
+STOP_WORDS: Final = frozenset(_STOP_WORDS.split())
+
+BOUNDARY: Final = "\0"
+"""Surrounds each word in the result of `join_words`. So words, prefixes, suffixes and phrases are all found as substrings."""
+_NEXT_VALUE: Final = "\1"
+
+# Anything but white space, control characters and ASCII punctuation other than the underscore; or an escaped character.
+WORD_CHARACTER: Final = r"(?:[^\s\x00-\x2f\x3a-\x40\x5b-\x5e\x60\x7b-\x7f]|\\[^\x00\x01])"
+_WORD: Final = re.compile(WORD_CHARACTER + "++")
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+
+
+def unescape(text: str) -> str:
+    """Remove the backslash from each escaped character."""
+    return "".join(_ESCAPE.split(text)) if "\\" in text else text
+
+
+def fold_case(text: str) -> str:
+    """Return ``text`` in lower case. A final sigma becomes a plain one, so that the prefixes of a word still match it."""
+    return text.lower().replace("ς", "σ")
+
+
+def split_words(text: str) -> list[str]:
+    """Return the lower-case words of ``text``."""
+    words = _WORD.findall(fold_case(text))
+    return [unescape(word) for word in words] if "\\" in text else words
+
+
+def join_words(values: Iterable[str]) -> str:
+    """Return the words of a field's values as one string. A phrase cannot span two values, and an empty value is an empty word."""
+    return _NEXT_VALUE.join([BOUNDARY.join(["", *(split_words(value) if value else [""]), ""]) for value in values])
+
+
+def distinct_words(joined: str) -> set[str]:
+    """Return the words in a result of `join_words`."""
+    return set(joined.split(BOUNDARY)) - {"", _NEXT_VALUE}

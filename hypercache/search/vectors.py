@@ -1,0 +1,183 @@
+"""Exact vector search. This is the only module that imports numpy; `hypercache.search.vector_support` loads it.
+
+A search has two stages. One matrix product per block gives a lower bound for each distance, which allows for rounding errors. The
+few vectors that may qualify then get their distance in double precision, independent of their position in a block. So every
+replica computes the same distances, and ties are real ties.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import numpy as np
+
+from hypercache.search.limits import VECTOR_BLOCK_MAX_BYTES, VECTOR_BLOCK_MAX_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from numpy.typing import NDArray
+
+    from hypercache.search.schema import VectorType
+
+_DTYPES: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8"}
+_FIRST_BLOCK_COUNT: Final = 16
+# The candidates of a block are yielded in batches, nearest first, so that the limit can fall in between.
+_BATCH_COUNT: Final = 16
+# The approximate size of a `Vector` and its array object.
+_VECTOR_BYTES: Final = 200
+
+
+class Vector(msgspec.Struct, eq=False, gc=False):
+    """One vector of a document. While it is in a `VectorIndex`, ``elements`` is a view of its row."""
+
+    elements: NDArray[Any]
+    key: bytes = b""
+    block: int = -1
+    row: int = -1
+
+
+def parse_vector(vector_type: VectorType, value: bytes | list[Any]) -> Vector:
+    """Convert little-endian bytes or a JSON array. Raises ValueError with the reason."""
+    if isinstance(value, bytes):
+        if len(value) != vector_type.size:
+            raise ValueError(f"the vector has {len(value)} bytes instead of {vector_type.size}")
+        elements = np.frombuffer(value, _DTYPES[vector_type.data_type])
+    elif len(value) != vector_type.dimensions or not set(map(type, value)) <= {int, float}:
+        raise ValueError(f"the value is not an array of {vector_type.dimensions} numbers")
+    else:
+        with np.errstate(all="ignore"):
+            elements = np.array(value, _DTYPES[vector_type.data_type])
+    if not np.isfinite(elements).all():
+        raise ValueError("the vector has an element that is infinite or not a number")
+    return Vector(elements)
+
+
+class Target:
+    """The vector of a query. Raises ValueError if ``blob`` does not fit the field."""
+
+    def __init__(self, vector_type: VectorType, blob: bytes) -> None:
+        self._metric = vector_type.metric
+        self._elements = parse_vector(vector_type, blob).elements
+        self._doubles = self._elements.astype(np.float64)
+        precision = np.finfo(self._elements.dtype)
+        # The error of a dot product: relative to the product of the lengths, and absolute from underflow.
+        self._relative_error = (vector_type.dimensions + 8) * float(precision.eps)
+        self._absolute_error = 2 * vector_type.dimensions * float(precision.tiny)
+        with np.errstate(all="ignore"):
+            self._square = np.square(self._doubles).sum()
+
+    def distances(self, documents: Sequence[Sequence[Vector]]) -> list[float]:
+        """Return the distance to the nearest vector of each document. Each must have a vector."""
+        if not documents:
+            return []
+        rows = np.array([vector.elements for vectors in documents for vector in vectors], np.float64)
+        with np.errstate(all="ignore"):
+            if self._metric == "L2":
+                distances = np.square(rows - self._doubles).sum(axis=1)
+            elif self._metric == "IP":
+                distances = 1 - (rows * self._doubles).sum(axis=1)
+            else:
+                lengths = np.sqrt(np.square(rows).sum(axis=1) * self._square)
+                distances = 1 - np.where(lengths > 0, (rows * self._doubles).sum(axis=1) / lengths, 0).clip(-1, 1)
+        distances[np.isnan(distances)] = np.inf
+        if len(rows) > len(documents):
+            distances = np.minimum.reduceat(distances, np.cumsum([0, *map(len, documents[:-1])]))
+        result: list[float] = distances.tolist()
+        return result
+
+    def lower_bounds(self, rows: NDArray[Any], lengths: NDArray[Any]) -> NDArray[Any]:
+        """Return a number for each row that is at most its distance."""
+        with np.errstate(all="ignore"):
+            length = np.sqrt(self._square)
+            products = (rows @ self._elements).astype(np.float64) + self._absolute_error
+            if self._metric == "L2":
+                bounds = (np.square(lengths) + self._square) * (1 - 2 * self._relative_error) - 2 * products
+            elif self._metric == "IP":
+                bounds = (1 - self._relative_error) - products - lengths * (length * self._relative_error)
+            else:
+                bounds = (1 - self._relative_error) - products / (lengths * length)
+        result: NDArray[Any] = np.where(np.isfinite(bounds), bounds, -np.inf)
+        return result
+
+
+class _Block:
+    """A matrix whose first rows hold ``vectors``."""
+
+    def __init__(self, vector_type: VectorType, capacity: int) -> None:
+        self.rows = np.empty((capacity, vector_type.dimensions), _DTYPES[vector_type.data_type])
+        self.lengths = np.empty(capacity, np.float64)
+        self.vectors: list[Vector] = []
+
+
+class VectorIndex:
+    """The vectors of one field, in blocks without gaps. Each block is twice as large as the one before, up to a limit."""
+
+    def __init__(self, vector_type: VectorType) -> None:
+        self._type = vector_type
+        self._blocks: list[_Block] = []
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    @property
+    def used_bytes(self) -> int:
+        """The size of the vectors. Unused rows do not count, so that each eviction frees its share."""
+        return self._count * (self._type.size + _VECTOR_BYTES)
+
+    def add(self, key: bytes, vectors: Sequence[Vector]) -> None:
+        """Append the vectors of a key."""
+        for vector in vectors:
+            if not self._blocks or len(self._blocks[-1].vectors) == len(self._blocks[-1].rows):
+                capacity = 2 * len(self._blocks[-1].rows) if self._blocks else _FIRST_BLOCK_COUNT
+                capacity = min(capacity, VECTOR_BLOCK_MAX_COUNT, VECTOR_BLOCK_MAX_BYTES // self._type.size)
+                self._blocks.append(_Block(self._type, capacity))
+            vector.key = key
+            self._blocks[-1].vectors.append(vector)
+            self._place(vector, len(self._blocks) - 1, len(self._blocks[-1].vectors) - 1)
+            self._count += 1
+
+    def remove(self, vectors: Sequence[Vector]) -> None:
+        """Remove vectors, and fill each gap with the last vector. They keep their elements, for searches that are under way."""
+        for vector in vectors:
+            vector.elements = vector.elements.copy()
+            last = self._blocks[-1].vectors.pop()
+            if last is not vector:
+                self._place(last, vector.block, vector.row)
+            if not self._blocks[-1].vectors:
+                self._blocks.pop()
+            self._count -= 1
+
+    def keys_near(self, target: Target, limit: Callable[[], float]) -> Iterator[list[bytes]]:
+        """Yield batches with at least the keys whose distance is at most ``limit()``, which may fall between batches.
+
+        The index may change between batches too. Vectors only move towards the first block, so the search starts at the last.
+        """
+        number = len(self._blocks)
+        while (number := min(number, len(self._blocks)) - 1) >= 0:
+            block = self._blocks[number]
+            vectors = block.vectors.copy()
+            bounds = target.lower_bounds(block.rows[: len(vectors)], block.lengths[: len(vectors)])
+            rows = np.flatnonzero(bounds <= limit())
+            rows = rows[np.argsort(bounds[rows])]
+            yield []
+            for start in range(0, len(rows), _BATCH_COUNT):
+                if bounds[rows[start]] > limit():
+                    break
+                yield [vectors[row].key for row in rows[start : start + _BATCH_COUNT].tolist()]
+
+    def dispose(self) -> Iterator[None]:
+        """Release the blocks in steps."""
+        while self._blocks:
+            self._blocks.pop()
+            yield
+
+    def _place(self, vector: Vector, number: int, row: int) -> None:
+        block = self._blocks[number]
+        block.rows[row] = vector.elements
+        with np.errstate(all="ignore"):
+            block.lengths[row] = np.linalg.norm(vector.elements.astype(np.float64))
+        block.vectors[row] = vector
+        vector.elements, vector.block, vector.row = block.rows[row], number, row

@@ -1,0 +1,96 @@
+"""Fuzz targets for the parsers of the search plug-in: ``python -m tests.fuzz.search queries|schemas [libFuzzer options]``.
+
+An input is a list of arguments, separated by line feeds. It is either refused with a CommandError, or works.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import struct
+import sys
+from functools import cache
+from typing import Any
+
+FIELDS = b"t TEXT INDEXEMPTY u TEXT g TAG INDEXMISSING INDEXEMPTY n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+ONE = struct.pack("<f", 1)
+HASHES = [
+    {b"t": b"a b\\.c dd", b"g": b"x,y z", b"n": b"1", b"v": ONE},
+    {b"t": b"", b"u": b"\xff dd", b"g": b"", b"n": b"inf"},
+    {b"o": b""},
+]
+DOCUMENT = b'{"t":"a b","g":["x",true,null],"n":[1,2.5],"v":[[1],[2]],"o":{"p":{}}}'
+SEEDS = {
+    "queries": [
+        b'@t|u:(a | -"b c") d* *d @g:{x | y\\ z | *z* | "" | $p}\nDIALECT\n2',
+        b"(@n:[(1 +inf] | @n<=$p) ismissing(@g)\nSORTBY\nt\nDESC\nLIMIT\n1\n2\nRETURN\n3\nt\nAS\nx",
+        b"(-@t:'')=>[KNN $p @v $v EF_RUNTIME 1 AS d]=>{$epsilon: 1}\nSORTBY\nd",
+        b"@v:[VECTOR_RANGE 1 $v]=>{$yield_distance_as: d; $epsilon: 2} *",
+    ],
+    "schemas": [
+        b"\n".join([b"PREFIX", b"1", b"k", b"STOPWORDS", b"1", b"a", b"SCORE", b"1", b"SCHEMA", *FIELDS.split()]),
+        b"ON JSON SCHEMA $.g[*] AS g TAG SEPARATOR | SORTABLE $..n NUMERIC NOINDEX $.t TEXT WEIGHT 2".replace(b" ", b"\n"),
+        b"ON JSON SCHEMA $.v VECTOR HNSW 8 TYPE FLOAT64 DIM 1 DISTANCE_METRIC COSINE M 2".replace(b" ", b"\n"),
+    ],
+}
+
+
+def filled(arguments: list[bytes]) -> Any:
+    from hypercache.search.index import Index
+    from hypercache.search.schema import decode_definition, encode_definition
+
+    index = Index(decode_definition(encode_definition(arguments)))
+    for number, content in enumerate([DOCUMENT, b"[", b"1"] if index.schema.is_json else HASHES):
+        index.update(b"%d" % number, content)
+    return index
+
+
+@cache
+def queried() -> Any:
+    return filled([b"SCHEMA", *FIELDS.split()])
+
+
+def queries(data: bytes) -> None:
+    """The index finds as many documents as a test of each one."""
+    from hypercache.errors import CommandError
+    from hypercache.search.execution import Search, merge
+    from hypercache.search.query_parser import parse_query
+    from hypercache.search.request import parse_request
+
+    index = queried()
+    try:
+        request = parse_request([b"idx", *data.split(b"\n"), b"PARAMS", b"4", b"v", ONE, b"p", b"2"], 2)
+        query = parse_query(index.schema, request)
+        steps = Search(index, request, query).run(None)
+    except CommandError as error:
+        error.line.encode("utf-8", "surrogateescape")
+        return
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        total, _ = merge(request, [end.value])
+    assert query.nearest or total == len(query.condition.select(list(index.documents.values())))
+
+
+def schemas(data: bytes) -> None:
+    """An accepted schema indexes documents, removes them without a trace, and can be described."""
+    from hypercache.errors import CommandError
+    from hypercache.search.replies import Statistics, info_reply
+
+    with contextlib.suppress(CommandError):
+        index = filled(data.split(b"\n"))
+        for key in (b"0", b"1", b"2"):
+            index.update(key, None)
+        assert index.used_bytes == 0
+        info_reply(2, b"idx", index.schema, [Statistics(b"", 0, 0, None, 1.0, 0, 0)])
+
+
+TARGETS = {"queries": queries, "schemas": schemas}
+
+if __name__ == "__main__":
+    import atheris
+
+    with atheris.instrument_imports(include=["hypercache.search"]):
+        import hypercache.search.shard_queries  # noqa: F401
+    atheris.Setup([sys.argv[0], *sys.argv[2:]], TARGETS[sys.argv[1]])
+    atheris.Fuzz()

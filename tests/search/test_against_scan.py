@@ -1,0 +1,127 @@
+"""Every kind of query gives what a plain scan of the documents gives."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+from random import Random
+from typing import Any
+
+import numpy as np
+import pytest
+
+from hypercache.search import execution, postings, vectors
+from hypercache.search.execution import Search, merge
+from hypercache.search.index import Index
+from hypercache.search.query_parser import parse_query
+from hypercache.search.request import parse_request
+from hypercache.search.schema import parse_schema
+from tests.harness.cluster import encoded
+from tests.search.model import METRICS, Model
+from tests.search.nodes import check, fill, simulated
+
+
+@pytest.mark.few_slots
+@pytest.mark.parametrize("is_json", [False, True], ids=["hash", "json"])
+@pytest.mark.parametrize("number", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 6))])
+def test_commands_agree_with_a_scan_under_random_writes(number: int, is_json: bool) -> None:
+    client, model = simulated(1).client(1), Model(Random(2 * number + is_json), is_json=is_json)
+    fill(client, model)
+    check(client, model, searches=200, changes=1)
+
+
+class Hashes:
+    """An index without a node."""
+
+    def __init__(self, definition: list[Any]) -> None:
+        self.index = Index(parse_schema(encoded(tuple(definition))[2:]))
+        self.values: dict[bytes, dict[bytes, bytes]] = {}
+
+    def apply(self, commands: list[list[Any]]) -> None:
+        for name, key, *rest in (encoded(tuple(each)) for each in commands):
+            fields = self.values.setdefault(key, {})
+            if name == b"HSET":
+                fields.update(zip(rest[::2], rest[1::2], strict=True))
+            for field in list(fields) if name == b"DEL" else rest if name == b"HDEL" else ():
+                fields.pop(field, None)
+            self.index.update(key, fields or None)
+
+    def search(self, command: list[Any], between_steps: Any = list) -> list[Any]:
+        request = parse_request(encoded(tuple(command))[1:], 2)
+        steps = Search(self.index, request, parse_query(self.index.schema, request)).run(None)
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                total, keys = merge(request, [end.value])
+                return [total, *keys]
+            self.apply(between_steps())
+
+
+@pytest.mark.parametrize("number", range(4))
+def test_search_sees_the_documents_of_its_start_while_they_change(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module, name in ((execution, "STEP_KEYS_COUNT"), (postings, "STEP_KEYS_COUNT"), (vectors, "_BATCH_COUNT")):
+        monkeypatch.setattr(module, name, 3)
+    monkeypatch.setattr(vectors, "_FIRST_BLOCK_COUNT", 2)
+    model = Model(Random(number))
+    hashes = Hashes(model.definition())
+    for key in model.keys:
+        hashes.apply(model.write(key))
+    for _ in range(120):
+        command, expected = model.search()
+        assert hashes.search(command, model.change) == [expected[0], *expected[1::2]], command
+
+
+@pytest.mark.parametrize("metric", METRICS)
+@pytest.mark.parametrize(("center", "spread"), [(0, 1), (100, 1e-4), (0, 1e-25), (0, 1e25)], ids=["plain", "close", "tiny", "huge"])
+def test_nearest_neighbors_are_exact_where_single_precision_is_not(metric: str, center: float, spread: float) -> None:
+    rows = (center + spread * np.random.default_rng(1).standard_normal((401, 48))).astype("<f4")
+    hashes = Hashes(f"FT.CREATE idx SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 48 DISTANCE_METRIC {metric}".split())
+    hashes.apply([["HSET", f"{number:03}", "v", row.tobytes()] for number, row in enumerate(rows[:-1])])
+    stored, target = rows[:-1].astype(float), rows[-1].astype(float)
+    products = (stored * target).sum(axis=1)
+    distances = {
+        "L2": ((stored - target) ** 2).sum(axis=1),
+        "IP": 1 - products,
+        "COSINE": 1 - products / np.sqrt((stored**2).sum(axis=1) * (target**2).sum()),
+    }[metric]
+    found = hashes.search(["FT.SEARCH", "idx", "*=>[KNN 5 @v $v]", "PARAMS", 2, "v", rows[-1].tobytes()])
+    assert found == [5, *(b"%03d" % number for number in np.argsort(distances, kind="stable")[:5])]
+
+
+def test_reported_memory_is_near_the_real_one_and_is_freed_in_steps() -> None:
+    model = Model(Random(1), keys=1500)
+    hashes = Hashes(model.definition())
+    writes = [model.write(key) for key in model.keys]
+    tracemalloc.start()
+    try:
+        for commands in writes:
+            hashes.apply(commands)
+        hashes.values.clear()
+        gc.collect()
+        allocated = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert 0.7 < hashes.index.used_bytes / allocated < 1.4
+    hashes.apply([["DEL", key] for key in model.keys])
+    assert hashes.index.used_bytes == 0
+    for commands in writes:
+        hashes.apply(commands)
+    assert len(list(hashes.index.dispose())) > 10
+    assert not hashes.index.documents
+
+
+@pytest.mark.parametrize("query", ["-@n:[1 1]", "@title:*ee*", "@n:[-inf inf]", "@tags:{ab|abc|bc}"])
+def test_large_search_yields_and_waits_for_no_disposal(query: str) -> None:
+    model = Model(Random(1), keys=1500)
+    hashes = Hashes(model.definition())
+    for key in model.keys:
+        hashes.apply(model.write(key))
+    expected, disposal, steps = hashes.search(["FT.SEARCH", "idx", query]), hashes.index.dispose(), []
+
+    def dispose() -> list[Any]:
+        steps.extend(next(disposal) for _ in range(100))
+        return []
+
+    assert hashes.search(["FT.SEARCH", "idx", query], dispose) == expected
+    assert len(steps) >= 200

@@ -1,0 +1,349 @@
+"""The ``FT.*`` commands on one node: the query language, replies, errors and limits."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from typing import Any
+
+import pytest
+
+from hypercache.errors import CommandError
+from hypercache.search import shard_queries
+from hypercache.search.schema import decode_definition, encode_definition
+from tests.search.model import packed
+from tests.search.nodes import apply, keys, pairs, simulated
+
+pytestmark = pytest.mark.few_slots
+
+VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+SCHEMA = f"title TEXT INDEXEMPTY body TEXT tags TAG INDEXEMPTY INDEXMISSING n NUMERIC rank NUMERIC SORTABLE NOINDEX v {VECTOR}"
+DOCUMENTS = {
+    "a": {"title": "The quick fox", "body": "ann@example.org", "tags": "Red, dark-blue", "n": 1, "rank": 3, "v": packed([0, 0])},
+    "b": {"title": "quick brown dogs", "body": "fox", "tags": "new york", "n": 2.5, "rank": 1, "v": packed([1, 0])},
+    "c": {"title": r"memories\.ann", "body": "ΟΔΟΣ", "tags": "", "n": "-inf", "v": packed([3, 4])},
+    "d": {"title": "", "body": "a", "rank": 2},
+}
+PARAMETERS = ("PARAMS", 10, "v", packed([1, 0]), "word", "Quick", "tag", "dark-blue", "two", 2, "short", "abc")
+
+
+def create(client: Any, definition: str, name: str = "idx") -> Any:
+    return client.ask("FT.CREATE", name, *definition.split())
+
+
+def filled() -> Any:
+    client = simulated(1).client(1)
+    assert create(client, f"SCHEMA {SCHEMA}") == b"OK"
+    apply(client, [["HSET", key, *(word for pair in fields.items() for word in pair)] for key, fields in DOCUMENTS.items()])
+    return client
+
+
+@pytest.fixture(scope="module")
+def shared() -> Any:
+    """For tests that change nothing."""
+    return filled()
+
+
+@pytest.fixture
+def client() -> Any:
+    return simulated(1).client(1)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("", ""),
+        ("QUICK fox", "a b"),
+        ("@title:quick fox", "a b"),
+        ("@title:(quick fox)", "a"),
+        ("the quick, and the fox?", "a b"),
+        ("the", ""),
+        ("@body:a", "d"),
+        ('@title:("the quick")', "a"),
+        ("@title:'quick brown'", "b"),
+        ('"brown quick"', ""),
+        ("dog", ""),
+        ("ann@example.org", "a"),
+        ("quick-fox", "a b"),
+        ("quick -dogs", "a"),
+        ("-dogs quick", "a"),
+        ("quick dogs | example fox", "a b"),
+        (r"@title:memories\.ann", "c"),
+        (r"@title:memories\.*", "c"),
+        ("@title:memories", ""),
+        ("οδοσ*", "c"),
+        ('@title:""', "d"),
+        ("@title:*", "a b c d"),
+        ("(* @tags:{red})", "a"),
+        ("$word", "a b"),
+        ("@tags:{ new york | dark-blue }", "a b"),
+        ('@tags:{"New York"}', "b"),
+        ("@tags:{$tag}", "a"),
+        ('@tags:{""}', "c"),
+        ("@tags:{red}@n:[1 1]", "a"),
+        ("(@tags:{red})| (@n:[2.5])", "a b"),
+        ("ismissing(@tags)", "d"),
+        ("@n:[-$two, $two]", "a"),
+        ("@n:[(-inf 1e1]", "a b"),
+        ("@n>=1 @n!=2.5", "a"),
+        ("@n<1 | @n==2.5", "b c"),
+        ("*=>[KNN $two @v $v]", "b a"),
+        ("(@n:[-inf 1])=>[knn 9 @v $v HYBRID_POLICY BATCHES BATCH_SIZE 5 EF_RUNTIME $two AS d]", "a c"),
+        ("@v:[VECTOR_RANGE 1 $v]=>{$YIELD_DISTANCE_AS: d; $EPSILON: 0.1} (@tags:{red})", "a"),
+        ("@v:[VECTOR_RANGE 1 $v]=>[KNN 1 @v $v]=>{$yield_distance_as: d}", "b"),
+    ],
+)
+def test_query(shared: Any, query: str, expected: str) -> None:
+    assert keys(shared, query, *PARAMETERS, "dialect", 2) == expected
+
+
+@pytest.mark.parametrize(
+    ("query", "first", "second"),
+    [
+        ("@title:quick fox", "a", "a b"),
+        ("-quick dogs", "a c d", ""),
+        ("@title:dogs|example", "b", "a b"),
+        ("@n:[1 1] @tags:{red} | @n:[2 3]", "a", "a b"),
+    ],
+)
+def test_dialects_differ_in_precedence(shared: Any, query: str, first: str, second: str) -> None:
+    assert (keys(shared, query), keys(shared, query, "DIALECT", 2)) == (first, second)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        (["%fox%"], "fuzzy matching (%) is not supported"),
+        (["fox ~dog"], "(~) is not supported"),
+        (["w'f?x'"], "wildcard matching"),
+        (["f*x"], "in the middle of a term is not supported"),
+        (["@tags:{r*d}"], "in the middle of a term is not supported"),
+        (["fox=>{$phonetic: true}"], "'$phonetic' is not supported"),
+        (["*=>[KNN 1 @v $v SEARCH_WINDOW_SIZE 3]"], "'SEARCH_WINDOW_SIZE' is not supported"),
+        *((["*", option, 1], f"option {option} is not supported") for option in ("FILTER", "SCORER", "WITHSCORES", "HIGHLIGHT")),
+        (["*", "DIALECT", 3], "DIALECT 3 is not supported"),
+        (["(fox"], "Syntax error at offset 4 at the end: expected ')'"),
+        (["fox )"], "Syntax error at offset 4 near ')'"),
+        (["@title: @tags:{red}"], "expected a word or a phrase"),
+        (["@tags:{}"], "expected a tag"),
+        (["@n:[a 1]"], "'a' is not a number"),
+        (["@nope:x"], "Unknown field 'nope'"),
+        (["@tags:red"], "field 'tags' is of type TAG, but is queried as TEXT"),
+        (["@rank:[1 2]"], "NOINDEX"),
+        (["ismissing(@n)"], "needs INDEXMISSING"),
+        (['@body:""'], "needs INDEXEMPTY"),
+        (["$nope"], "No such parameter 'nope'"),
+        (["*=>[KNN 1 @v $short]"], "has 3 bytes instead of 8"),
+        (["*=>[KNN 1 @v $v AS n]"], "already in use"),
+        (["*=>[KNN 10001 @v $v]"], "at most 10000"),
+        (["(" * 65 + "a" + ")" * 65], "at most 64 levels"),
+        (["x " * 16385], "at most 16384 terms"),
+        (["x" * (2**20 + 1)], "at most 1048576 bytes"),
+        (["*", "LIMIT", 1, 10000], "exceeds maximum of 10000"),
+        (["*", "LIMIT", -1, 1], "must be an integer of at least 0"),
+        (["*", "RETURN", 2, "n"], "announces 2 arguments"),
+        (["*", "SORTBY", "v"], "cannot sort by 'v'"),
+    ],
+    ids=lambda value: str(value)[:40],
+)
+def test_search_is_refused_with_the_cause(shared: Any, arguments: list[Any], error: str) -> None:
+    assert error in str(shared.ask("FT.SEARCH", "idx", arguments[0], *PARAMETERS, *arguments[1:]))
+
+
+@pytest.mark.parametrize(
+    ("definition", "error"),
+    [
+        ("SCHEMA a GEO", "the type GEO of field 'a' is not supported"),
+        ("SCHEMA a GEOSHAPE", "GEOSHAPE"),
+        ("SCHEMA a TEXT PHONETIC dm:en", "PHONETIC of TEXT fields is not supported"),
+        ("FILTER @a>1 SCHEMA a TAG", "FILTER is not supported"),
+        ("SKIPINITIALSCAN SCHEMA a TAG", "SKIPINITIALSCAN is not supported"),
+        (f"SCHEMA a {VECTOR.replace('FLAT', 'SVS-VAMANA')}", "SVS-VAMANA is not supported"),
+        (f"SCHEMA a {VECTOR.replace('FLOAT32', 'FLOAT16')}", "FLOAT16 is not supported"),
+        (f"SCHEMA a {VECTOR.replace('DIM 2', 'DIM 32769')}", "between 1 and 32768"),
+        ("SCHEMA a VECTOR FLAT 4 TYPE FLOAT32 DIM 2", "needs the parameter DISTANCE_METRIC"),
+        ("SCHEMA a TAG a TEXT", "Duplicate field"),
+        ("SCHEMA a TAG b", "field 'b' has no type"),
+        ("SCHEMA a TAG SEPARATOR ab", "single character"),
+        ("ON JSON SCHEMA $[ TAG", "JSONPath"),
+        ("ON SET SCHEMA a TAG", "HASH or JSON"),
+        ("PREFIX 1 a:", "needs SCHEMA"),
+    ],
+)
+def test_definition_is_refused_with_the_cause(shared: Any, definition: str, error: str) -> None:
+    assert error in str(create(shared, definition, "new"))
+    assert shared.ask("FT._LIST") == [b"idx"]
+
+
+def test_errors_that_clients_recognize(shared: Any) -> None:
+    assert "Index already exists" in str(create(shared, "SCHEMA a TAG"))
+    for command in ("FT.SEARCH nope *", "FT.INFO nope", "FT.DROPINDEX nope", "FT.DROPINDEX nope DD"):
+        assert "no such index" in str(shared.ask(*command.split()))
+    for name in ("FT.AGGREGATE", "FT.ALTER", "FT.CONFIG", "FT.SUGADD"):
+        assert str(shared.ask(name, "idx", "*")) == f"ERR {name} is not supported"
+    (module,) = (pairs(each) for each in shared.ask("MODULE", "LIST") if b"search" in each)
+    assert module[b"ver"] >= 20810
+
+
+def test_returned_fields_sorting_and_paging(shared: Any) -> None:
+    def search(options: str, query: str = "*") -> Any:
+        return shared.ask("FT.SEARCH", "idx", query, *options.split(), *PARAMETERS)
+
+    assert search("return 6 n n nope rank AS r sortby rank desc limit 1 2") == [
+        *(4, b"d", [b"r", b"2"]),
+        *(b"b", [b"n", b"2.5", b"r", b"1"]),
+    ]
+    assert search("RETURN 0 SORTBY rank") == [4, b"b", b"d", b"a", b"c"]
+    assert search("LIMIT 0 0") == search("LIMIT 9 9") == [4]
+    assert search("NOSTOPWORDS NOCONTENT VERBATIM", "the quick") == [1, b"a"]
+    total, key, fields = search("", "*=>[KNN 1 @v $v]")
+    assert (total, key, fields[:2], len(fields)) == (1, b"b", [b"__v_score", b"0"], 14)
+    ranged = search("SORTBY d DESC RETURN 1 d", "@v:[VECTOR_RANGE 20 $v]=>{$yield_distance_as: d}")
+    assert ranged == [3, b"c", [b"d", b"20"], b"a", [b"d", b"1"], b"b", [b"d", b"0"]]
+
+
+def test_resp3_replies() -> None:
+    client = filled()
+    client.ask("HELLO", 3)
+    assert client.ask("FT.SEARCH", "idx", "dogs", "RETURN", 1, "n") == {
+        b"attributes": [],
+        b"format": b"STRING",
+        b"results": [{b"id": b"b", b"extra_attributes": {b"n": b"2.5"}, b"values": []}],
+        b"total_results": 1,
+        b"warning": [],
+    }
+    assert client.ask("FT.SEARCH", "idx", "dogs", "NOCONTENT")[b"results"] == [{b"id": b"b", b"values": []}]
+    info = client.ask("FT.INFO", "idx")
+    assert info[b"index_definition"] == {b"key_type": b"HASH", b"prefixes": [b""], b"default_score": 1.0}
+    assert (info[b"num_docs"], info[b"percent_indexed"], info[b"attributes"][4][b"flags"]) == (4, 1.0, [b"SORTABLE", b"NOINDEX"])
+
+
+def test_info_repeats_the_definition(client: Any) -> None:
+    vector = "VECTOR hnsw 10 dim 2 type float64 distance_metric ip M 8 EPSILON 0.1"
+    fields = f"t AS u TAG SORTABLE SEPARATOR | CASESENSITIVE t TEXT NOSTEM WEIGHT 2 weight NUMERIC v {vector}"
+    assert create(client, f"on hash prefix 2 a: b: score 0.5 stopwords 1 Foo schema {fields}") == b"OK"
+    info = pairs(client.ask("FT.INFO", "idx"))
+    assert info[b"index_definition"] == [b"key_type", b"HASH", b"prefixes", [b"a:", b"b:"], b"default_score", b"0.5"]
+    assert [
+        " ".join(each.decode() if isinstance(each, bytes) else str(each) for each in field) for field in info[b"attributes"]
+    ] == [
+        "identifier t attribute u type TAG SEPARATOR | CASESENSITIVE SORTABLE",
+        "identifier t attribute t type TEXT WEIGHT 2 NOSTEM",
+        "identifier weight attribute weight type NUMERIC",
+        "identifier v attribute v type VECTOR algorithm HNSW data_type FLOAT64 dim 2 distance_metric IP M 8 ef_construction 200",
+    ]
+    apply(client, [["HSET", "b:1", "t", "the x"], ["HSET", "a:1", "t", "x"], ["HSET", "c:1", "t", "the x"], ["SET", "a:2", "x"]])
+    assert (info[b"stopwords_list"], keys(client, "foo x"), keys(client, "the x")) == ([b"foo"], "a:1 b:1", "b:1")
+
+
+def test_json_values_and_paths(client: Any) -> None:
+    fields = f"$.ok AS ok TAG $.list[*] AS list TAG $.list AS text TEXT $.n AS n NUMERIC INDEXMISSING $.vs AS vs {VECTOR}"
+    assert create(client, f"ON JSON SCHEMA {fields}") == b"OK"
+    first = {"ok": True, "list": ["a,b", "x y", None], "n": [1, 5], "vs": [[9, 9], [1, 0]], "deep": {"x": [1]}}
+    apply(client, [["JSON.SET", "a", "$", json.dumps(first)], ["JSON.SET", "b", "$", '{"ok":false,"n":null,"vs":[2,0]}']])
+    queries = ["@ok:{True}", r"@list:{a\,b}", "@list:{b}", '"x y"', '"b x"', "@n:[4 6]", "@n:[2 4]", "ismissing(@n)"]
+    assert [keys(client, each) for each in queries] == ["a", "a", "", "a", "", "a", "", "b"]
+    assert keys(client, "*=>[KNN 5 @vs $v]", *PARAMETERS) == "a b"
+    assert client.ask("FT.SEARCH", "idx", "@ok:{false}") == [1, b"b", [b"$", b'{"ok":false,"n":null,"vs":[2,0]}']]
+    reply = client.ask("FT.SEARCH", "idx", "@ok:{true}", "RETURN", 7, "ok", "list", "$.deep", "$.n[1]", "AS", "m", "deep")
+    assert reply[2] == [b"ok", b"true", b"list", b"a,b", b"$.deep", b'{"x":[1]}', b"m", b"5"]
+
+
+@pytest.mark.parametrize(
+    ("write", "reason"),
+    [
+        (["HSET", "k", "n", "nan"], "field 'n': the value is not a number"),
+        (["HSET", "k", "v", "abc"], "field 'v': the vector has 3 bytes instead of 8"),
+        (["HSET", "k", "v", b"\xff" * 8], "field 'v': the vector has an element that is infinite or not a number"),
+        (["JSON.SET", "k", "$", '{"n": true}'], "field 'n': the value is not a number"),
+        (["JSON.SET", "k", "$", '{"t": {}}'], "field 't': the value is not a string"),
+        (["JSON.SET", "k", "$", '{"v": [1, "2"]}'], "field 'v': the value is not an array of 2 numbers"),
+    ],
+)
+def test_value_that_does_not_fit_is_an_indexing_failure(client: Any, write: list[Any], reason: str) -> None:
+    on_json = f"ON JSON SCHEMA $.n AS n NUMERIC $.t AS t TAG $.v AS v {VECTOR}"
+    assert create(client, f"SCHEMA n NUMERIC v {VECTOR}" if write[0] == "HSET" else on_json) == b"OK"
+    apply(client, [write])
+    info = pairs(client.ask("FT.INFO", "idx"))
+    assert (info[b"num_docs"], info[b"hash_indexing_failures"], keys(client, "*")) == (0, 1, "")
+    assert info[b"Index Errors"][1::2] == [1, reason.encode(), b"k"]
+    client.ask("DEL", "k")
+    assert pairs(client.ask("FT.INFO", "idx"))[b"hash_indexing_failures"] == 0
+
+
+def test_dropping_keeps_the_documents_unless_dd_is_given() -> None:
+    client = filled()
+    assert "syntax error" in str(client.ask("FT.DROPINDEX", "idx", "KEEP"))
+    assert (client.ask("FT.DROPINDEX", "idx"), client.ask("FT._LIST"), client.ask("DBSIZE")) == (b"OK", [], 4)
+    assert create(client, "PREFIX 2 a b SCHEMA n NUMERIC") == b"OK"
+    assert (client.ask("FT.DROPINDEX", "idx", "dd"), sorted(client.ask("KEYS", "*"))) == (b"OK", [b"c", b"d"])
+
+
+def test_acl_category_and_prefixes(client: Any) -> None:
+    apply(client, [["HSET", "a:1", "t", "x"], ["HSET", "b:1", "t", "x"]])
+    assert create(client, "PREFIX 1 a: SCHEMA t TAG") == create(client, "PREFIX 2 a: b: SCHEMA t TAG", "both") == b"OK"
+    assert {b"ft.search", b"ft.create", b"ft._list"} <= set(client.ask("ACL", "CAT", "search"))
+    apply(client, [["ACL", "SETUSER", "u", "on", ">p", "%R~a:*", "~b:1", "+@search", "+del"], ["AUTH", "u", "p"]])
+    assert keys(client, "*") == "a:1"
+    for command in ("FT.SEARCH both *", "FT.INFO both", "FT.DROPINDEX both", "FT.DROPINDEX idx DD", "FT.CREATE all SCHEMA t TAG"):
+        assert str(client.ask(*command.split())).startswith("NOPERM"), command
+    assert (keys(client, "*"), client.ask("FT._LIST")) == ("a:1", [b"both", b"idx"])
+
+
+def test_transactions_and_scripts_see_their_own_writes() -> None:
+    client = filled()
+    apply(
+        client, [["MULTI"], ["HSET", "e", "n", 7], ["FT.SEARCH", "idx", "@n:[7 7]"], ["DEL", "e"], ["FT.SEARCH", "idx", "@n:[7 7]"]]
+    )
+    assert client.ask("EXEC") == [1, [1, b"e", [b"n", b"7"]], 1, [0]]
+    script = "redis.call('HSET', KEYS[1], 'n', 8) return redis.call('FT.SEARCH', 'idx', '@n:[8 8]', 'NOCONTENT')"
+    assert client.ask("EVAL", script, 1, "f") == [1, b"f"]
+
+
+def test_timeout(shared: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    readings = iter(range(1000))
+    monkeypatch.setattr(shard_queries, "monotonic", lambda: next(readings) / 100)
+    assert "Timeout limit was reached" in str(keys(shared, "*=>[KNN 1 @v $v]", *PARAMETERS, "TIMEOUT", 5))
+    assert keys(shared, "*=>[KNN 1 @v $v]", *PARAMETERS, "TIMEOUT", 0) == "b"
+
+
+def test_reply_is_limited_by_output_max() -> None:
+    client = simulated(1, "resp.output_max=2mb").client(1)
+    assert create(client, "SCHEMA t TAG") == b"OK"
+    apply(client, [["HSET", key, "large", "x" * 800_000] for key in "abc"])
+    assert "resp.output_max" in str(client.ask("FT.SEARCH", "idx", "*"))
+    assert len(client.ask("FT.SEARCH", "idx", "*", "LIMIT", 0, 2)) == 5
+
+
+@pytest.mark.slow
+def test_number_of_indexes_is_limited(client: Any) -> None:
+    replies = [create(client, "SCHEMA t TAG", str(number)) for number in range(257)]
+    assert replies[:-1] == [b"OK"] * 256 and "at most 256" in str(replies[-1])
+
+
+def test_stored_definition_has_a_version() -> None:
+    entry = b"\x01\x93\xc4\x06SCHEMA\xc4\x01t\xc4\x03TAG"
+    assert (encode_definition([b"SCHEMA", b"t", b"TAG"]), list(decode_definition(entry).fields)) == (entry, [b"t"])
+    for other, error in ((b"\x02" + entry[1:], "newer release"), (entry[:-1], "damaged")):
+        with pytest.raises(CommandError, match=error):
+            decode_definition(other)
+
+
+def test_without_numpy_only_vector_fields_are_refused(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "numpy", None)
+    assert "hypercache-server[search]" in str(create(client, f"SCHEMA v {VECTOR}"))
+    assert create(client, "SCHEMA t TAG") == b"OK"
+
+
+@pytest.mark.slow
+def test_numpy_is_imported_late_and_starts_no_threads() -> None:
+    program = """
+import os, sys, psutil, hypercache.plugins.bundled_search
+from hypercache.search.vector_support import require_numpy
+assert "numpy" not in sys.modules
+require_numpy()
+assert "numpy" in sys.modules and psutil.Process().num_threads() == 1 and "OPENBLAS_NUM_THREADS" not in os.environ
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, env={})
+    assert done.returncode == 0, done.stderr
