@@ -57,6 +57,8 @@ STEPS_PER_SLICE_MAX_COUNT: Final = 20_000
 ASYNC_COMMAND_TIMEOUT_SECONDS: Final = 30.0
 # A command that a plug-in calls is retried at this interval while CLIENT PAUSE or a script holds it back.
 NESTED_REQUEST_POLL_SECONDS: Final = 0.02
+# Plug-in commands may call each other this deep on one node; a further call fails.
+NESTED_REQUESTS_MAX_COUNT: Final = 16
 # Up to this much of a large string is processed on the event loop; more goes to a thread.
 WORK_AT_ONCE_BYTES: Final = 512 * KIB
 OUTPUT_STALL_SECONDS: Final = 60.0

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT
 from hypercache.plugin_loader.command_session import AsyncSession
-from hypercache.plugin_loader.generators import contained_walk
+from hypercache.plugin_loader.generators import contained_walk, relayed
 from hypercache.plugin_loader.replies import ReplyCheck
 from hypercache.resp.commands.cluster.shard_queries import checked_slots, share_request
 from hypercache.resp.execution.call import DeferredReplyError, note_if_large
@@ -22,7 +22,7 @@ from hypercache.resp.execution.nested_request import nested_session
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY
 from hypercache.resp.placement import key_positions, spread_error
 from hypercache.resp.replies import OK, error
-from hypercache.resp.table import Shares
+from hypercache.resp.table import Command, Shares
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -30,13 +30,12 @@ if TYPE_CHECKING:
 
     from hypercache.resp.replies import Pieces
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command, Walk
+    from hypercache.resp.table import Walk
 
 _OWN_ERROR: Final = b"-PLUGIN "
 """Marks a share query's own error, which is never retried, on its way to the client's node."""
 
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
-_UNKNOWN_QUERY: Final = b"-ERR unknown subcommand"
 _NO_FINGERPRINT: Final = b"-1"
 _MAYBE_WRITTEN: Final = "; its writes may or may not have happened"
 _NS_PER_SECOND: Final = 1_000_000_000
@@ -72,11 +71,25 @@ class AsyncCommand:
         steps = session.server.local.steps
         assert steps is not None, "without a scheduler, commands run to completion"
 
-        def finish(reply: bytes | Pieces) -> None:
-            note_if_large(session, args, reply)
-            done(_joined(reply))
+        monitor, took_ns = session.server.monitor, 0
 
-        steps.go(session, self.walk(session, args, may_wait=True), finish, self._command.timeout, error(self._timeout_line))
+        def timed(resume: Callable[[], Any]) -> Any:
+            nonlocal took_ns
+            began = monitor.timer()
+            try:
+                return resume()
+            finally:
+                took_ns += monitor.timer() - began
+
+        def finish(reply: bytes) -> None:
+            # As for blocking commands, the slow log leaves out the time spent waiting.
+            if took_ns >= monitor.slow_ns:
+                monitor.note_slow(session, args, took_ns // 1000)
+            note_if_large(session, args, reply, took_ns)
+            done(reply)
+
+        walk = relayed(self.walk(session, args, may_wait=True), timed, _joined)
+        steps.go(session, walk, finish, self._command.timeout, error(self._timeout_line))
 
     def walk(self, outer: Session, args: list[bytes], *, may_wait: bool) -> Walk:
         """Run the command, and wait for what the store's level requires of a read."""
@@ -85,15 +98,16 @@ class AsyncCommand:
         try:
             if command.shares is not None:
                 return (yield from self._gather(session))
-            log, guard = session.target.log, session.target.guard
-            if may_wait and log is not None and (refusal := log.refuses(command, args) or (yield Wait(log.read))):
+            # A transaction or a script waits for these as a whole.
+            log, guard = (session.target.log, session.target.guard) if may_wait else (None, None)
+            if log is not None and (refusal := log.refuses(command, args) or (yield Wait(log.read))):
                 raise CommandError(refusal)
             if IS_SHARE_QUERY in command.traits:
                 reply = yield from self._answer_share(session)
             else:
                 reply = self._check((yield from self._run(session, partial(self._begin, session, args))))
             # The router holds the replies of commands with keys.
-            if may_wait and guard is not None and not (command.cluster_wide or key_positions(command, args)):
+            if guard is not None and not (command.cluster_wide or key_positions(command, args)):
                 failure = yield Wait(lambda done: guard.hold([command], [args], done) or done(None))
                 if failure is not None:
                     raise CommandError(failure)
@@ -183,7 +197,7 @@ def _fingerprint(session: AsyncSession) -> bytes:
 def _query(session: AsyncSession, shares: Shares) -> Generator[Any, Any, tuple[bytes, list[bytes]]]:
     """Run one round. Return the fingerprint at its start and the replies of all primaries, or raise the first error."""
     name = session.entry.name
-    entry = session.server.table.share_queries.get(shares.entry.name) if isinstance(shares.entry, type(session.entry)) else None
+    entry = session.server.table.share_queries.get(shares.entry.name) if isinstance(shares.entry, Command) else None
     if entry is None:
         raise CommandError(f"ERR the Shares of plug-in command '{name}' name no share query that its module exports")
     if not isinstance(shares.arguments, list | tuple) or not all(isinstance(each, bytes) for each in shares.arguments):
@@ -193,8 +207,6 @@ def _query(session: AsyncSession, shares: Shares) -> Generator[Any, Any, tuple[b
         outcome = yield from _query_once(session, entry, share_request(entry, began, *shares.arguments))
         if isinstance(outcome, list):
             return began, outcome
-        if outcome.startswith(_UNKNOWN_QUERY):
-            raise CommandError(f"ERR '{name}' needs its plug-in on all cache nodes, but one lacks the share query '{entry.name}'")
         # A new assignment gets a new timeout for retries, as for other commands. The command's own timeout limits this loop.
         if not outcome.startswith(_RETRIED) or began == _fingerprint(session):
             raise CommandError((outcome.removeprefix(_OWN_ERROR).removeprefix(b"-"))[:-2].decode("utf-8", "surrogateescape"))

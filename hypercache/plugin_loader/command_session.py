@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 
 from hypercache.errors import CommandError
+from hypercache.limits import NESTED_REQUESTS_MAX_COUNT
 from hypercache.plugin_loader.stores import RestrictedStore
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.internal_request import runs_locally
@@ -44,7 +45,7 @@ class AsyncSession(CommandSession):
         self.draft = outer.draft if script is None else script.draft
         self.account, self.authenticated, self.client_id = client.account, True, client.client_id
         self.resp, self.writes, self.address, self.name = outer.resp, client.writes, client.address, client.name
-        self.scripted, self.import_source = outer.scripted, outer.import_source
+        self.scripted, self.import_source, self.nesting = outer.scripted, outer.import_source, outer.nesting
         self._calls: set[Deferred[bytes]] = set()  # those without a reply
 
     def call(self, request: list[bytes]) -> Deferred[bytes]:
@@ -53,6 +54,8 @@ class AsyncSession(CommandSession):
         if entry is None or entry.touches_session or entry.between_nodes:
             called = request[0].decode(errors="replace") if entry is None else entry.name
             raise CommandError(f"ERR plug-in command '{name}' cannot call '{called}': it is not a data command")
+        if self.nesting >= NESTED_REQUESTS_MAX_COUNT:
+            raise CommandError(f"ERR plug-in command '{name}' cannot call '{entry.name}': calls are nested too deeply")
         if "write" in entry.flags:
             if "write" not in self.entry.flags:
                 raise CommandError(f"ERR plug-in command '{name}' cannot call '{entry.name}': it lacks the flag write")
@@ -69,7 +72,7 @@ class AsyncSession(CommandSession):
             reply.callback(encoded)
 
         reply: Deferred[bytes] = Deferred(cancel)
-        nested = NestedRequest(nested_session(self, self.target), done)
+        nested = NestedRequest(nested_session(self, self.target), self.server.table, done)
         self._calls.add(reply)
         nested.start(request)
         return reply

@@ -63,7 +63,7 @@ class Session:
         "mapped_number",
         "metadata_flush",
         "name",
-        "nested",
+        "nesting",
         "no_evict",
         "no_touch",
         "origin_link",
@@ -107,8 +107,8 @@ class Session:
         # `clustered`: a Redis Cluster client, for which this node serves only its own slots.
         # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
         # `scripted`: the commands come from a script.
-        # `nested`: the commands come from a plug-in's command, which cannot follow redirects.
-        self.clustered = self.forwarded = self.scripted = self.nested = False
+        self.clustered = self.forwarded = self.scripted = False
+        self.nesting = 0  # the depth, if the commands come from a plug-in's command; that cannot follow redirects
         self.current_request: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
         self.origin_link: object | None = None  # for a forwarded session, the link to the originating node
         # For scripts on a Raft store, the draft that receives their writes; None if commands change the store directly.

@@ -378,7 +378,7 @@ def command(
             direct=direct,
             databases=databases,
             traits=frozenset(traits),
-            timeout=timeout or default_timeout(function),
+            timeout=timeout or (0.0 if steps else default_timeout(function)),
         )
 
     return declare

@@ -15,9 +15,9 @@ from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import referral
 from hypercache.resp.execution.failover import REPLACED_MEANWHILE
-from hypercache.resp.execution.nested_request import as_user_async
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
+from hypercache.routing.cancellation import CancellableCommands
 from hypercache.routing.reply_budget import ReplyBudget
 from hypercache.store import store_name
 from hypercache.wire import ErrorCode
@@ -67,9 +67,10 @@ class CommandHandler(CommandFastPath):
         after: Callable[[], None],
     ) -> None:
         self._server = server
+        cancellable = CancellableCommands(lambda: self._table)
         # Commands that use connection state stay on the client's own node.
-        internal = shares.share_with(table.share_queries.values()), nearness.near, referral, as_user_async
-        self._table = CommandTable([*filter(_is_forwardable, table.commands.values()), *internal])
+        internal = shares.share_with(table.share_queries.values()), nearness.near, referral, *cancellable.commands
+        self._table: CommandTable = CommandTable([*filter(_is_forwardable, table.commands.values()), *internal])
         self._clock = clock
         self._wall = wall
         self.changed = after  # called after commands have run

@@ -40,6 +40,7 @@ from hypercache.resp.execution.run_as import as_user
 from hypercache.resp.replies import Pieces, error, request_parts
 from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies, split_replies
 from hypercache.resp.table import Command
+from hypercache.routing.cancellation import CancellableRequest
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire import messages as wire
 from hypercache.wire.codes import CommandFlag
@@ -169,7 +170,9 @@ class Forwarding:
             tasks: the tasks to run.
             flags: `hypercache.wire.codes.CommandFlag` bits.
         """
-        if any(task.entry.may_publish for task in tasks) and session.server.channels.is_unconfirmed:
+        if tasks[0].entry.is_async and session.closing:
+            refuse(tasks, "ERR the client has disconnected")
+        elif any(task.entry.may_publish for task in tasks) and session.server.channels.is_unconfirmed:
             session.server.channels.remote.after_delivery(
                 self._link_to(node), partial(self._send, node, session, list(tasks), flags)
             )
@@ -177,7 +180,12 @@ class Forwarding:
             self._send(node, session, list(tasks), flags)
 
     def _send(self, node: int, session: Session, tasks: list[CommandTask], flags: int) -> None:
-        commands = b"".join([part for task in tasks for part in request_parts(as_user(session, task.entry, task.request))])
+        requests, first = [as_user(session, task.entry, task.request) for task in tasks], tasks[0].entry
+        # An asynchronous command is always sent alone.
+        cancellable = CancellableRequest(session, first, requests[0]) if first.is_async else None
+        if cancellable is not None:
+            requests[0] = cancellable.request
+        commands = b"".join([part for request in requests for part in request_parts(request)])
         count, size = len(tasks), len(commands)
         if self.is_full(count, size):
             refuse(tasks, BUSY)
@@ -194,7 +202,7 @@ class Forwarding:
 
         def on_response(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
-            self.handle_response(node, session, tasks, response)
+            self.handle_response(node, session, tasks, response if cancellable is None else cancellable.answered(response))
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
@@ -213,10 +221,9 @@ class Forwarding:
         if session.import_source:
             flags |= CommandFlag.IMPORT_SOURCE
         message = wire.Command(session.resp, flags, session.store.name, commands)
-        timeout = self._timeout + tasks[0].entry.timeout  # an asynchronous command is sent alone
         try:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
-            (link.kept if retain else link).ask(message, on_response, timeout=timeout, extension=extension)
+            (link.kept if retain else link).ask(message, on_response, timeout=self._timeout + first.timeout, extension=extension)
         except MessageTooLargeError as exc:
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):
@@ -224,6 +231,8 @@ class Forwarding:
         else:
             self.count(count, size)
             self.sent += count
+            if cancellable is not None:
+                cancellable.sent(link)
 
     def retains_values(self, session: Session, count: int, size: int) -> bool:
         """Return whether writes are large enough to retain for value references (`hypercache.net.peers.value_references`)."""

@@ -485,7 +485,7 @@ class Router:
 
     def _redirects(self, session: Session) -> bool:
         """Return whether a client gets redirects instead of having its commands forwarded or split."""
-        return (self._redirect and not session.nested) or session.clustered
+        return (self._redirect and not session.nesting) or session.clustered
 
     def on_ring_changed(self) -> None:
         """If the ring has changed, note the time and retry the commands that wait for a new primary."""

@@ -64,6 +64,12 @@ def upper(session: Any, args: list[bytes]) -> Steps:
     return bulk((yield (session.store.get(args[1]) or b"").upper))
 
 
+@command("t.lateset", 1, "write", group="t")
+def late_set(session: Any, args: list[bytes]) -> Steps:
+    yield from wait_at_gate()
+    return (yield call(session, b"SET", b"late", b"v"))
+
+
 def _call(session: Any, args: list[bytes]) -> Steps:
     yield
     return (yield call(session, *args[2:]))

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hiredis import ReplyError
 
+from hypercache.limits import NESTED_REQUESTS_MAX_COUNT
 from hypercache.plugin_loader import Plugins
 from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.plugins.async_plugin import COMMANDS, EVENTS, GATES
@@ -160,6 +161,50 @@ def test_disconnect_cancels_the_deferred_and_closes_the_generator(request_: tupl
     assert EVENTS[-2:] == ["cancelled", "closed"]
 
 
+@pytest.mark.parametrize(("request_", "count"), [(("T.WAITKEY", "{key}"), 1), (("T.KEYS", "", "gate"), 3)])
+def test_disconnect_cancels_the_command_on_other_nodes(request_: tuple[str, ...], count: int) -> None:
+    three = shared_cluster(3)
+    client = three.client(1)
+    client.send(*(word.format(key=three.key_of(2).decode()) for word in request_))
+    three.wait(lambda: len(GATES) == count)
+    client.close()
+    three.run(0.5)
+    assert sorted(each for each in EVENTS if each != "share") == ["cancelled"] * count + ["closed"] * count
+    assert len(GATES) == count
+
+
+def test_lost_link_cancels_the_commands_that_it_has_carried() -> None:
+    cluster = make_cluster(3)
+    cluster.send(3, "T.WAITKEY", cluster.key_of(2))
+    cluster.wait(lambda: GATES)
+    cluster.kill(3)
+    cluster.wait(lambda: EVENTS == ["cancelled", "closed"], 15)
+
+
+def test_calls_cannot_nest_without_limit() -> None:
+    client = shared_cluster(1).client(1)
+    assert client.ask(*["T.CALL", "-"] * NESTED_REQUESTS_MAX_COUNT, "GET", "key:1") == b"key:1"
+    assert "nested too deeply" in error_of(client.ask(*["T.CALL", "-"] * (NESTED_REQUESTS_MAX_COUNT + 1), "GET", "key:1"))
+
+
+def test_called_write_waits_for_client_pause() -> None:
+    one = shared_cluster(1)
+    replies = one.send(1, "T.LATESET")
+    one.wait(lambda: GATES)
+    assert one.ask(1, "CLIENT", "PAUSE", 1000, "WRITE") == b"OK"
+    GATES.pop().callback(None)
+    one.run(0.5)
+    assert one.ask(1, "EXISTS", "late") == 0
+    assert one.wait_reply(replies) == b"OK"
+
+
+def test_slow_log_has_the_command_once() -> None:
+    client = make_cluster(1).client(1)
+    assert client.ask("CONFIG", "SET", "slowlog-log-slower-than", 0) == b"OK"
+    assert client.ask("T.UPPER", "key:1") == b"KEY:1"
+    assert [entry[3][0] for entry in client.ask("SLOWLOG", "GET", 2)] == [b"T.UPPER", b"CONFIG"]
+
+
 def test_timeout_cancels_the_deferred_and_closes_the_generator() -> None:
     one = shared_cluster(1)
     client = one.client(1)
@@ -238,12 +283,13 @@ def test_call_is_not_redirected() -> None:
 
 def test_nothing_is_acknowledged_or_read_without_a_majority() -> None:
     cluster = make_cluster(3, levels=("quorum",))
-    clients = [(cluster.client(3, "quorum"), cluster.client(3, "quorum"))]
+    writer, reader = cluster.client(3, "quorum"), cluster.client(3, "quorum")
     cluster.partition([3], [1, 2])
-    writes = [writer.send("T.WIDECALL", "-", "MSET", *(word for key in KEYS for word in (key, "new"))) for writer, _ in clients]
-    reads = [reader.send("T.KEYS", "") for _, reader in clients]
-    cluster.wait(lambda: all(writes + reads), 40)
-    assert all(isinstance(replies[0], ReplyError) for replies in writes + reads)
+    write = writer.send("T.WIDECALL", "-", "MSET", *(word for key in KEYS for word in (key, "new")))
+    read = reader.send("T.KEYS", "")
+    cluster.wait(lambda: write and read, 40)
+    assert error_of(write[0]).startswith(("UNKNOWN", "CLUSTERDOWN"))
+    assert error_of(read[0]).startswith(("TRYAGAIN", "CLUSTERDOWN"))
 
 
 # Scatter/gather
@@ -271,6 +317,14 @@ def test_share_query_is_hidden_from_clients() -> None:
     assert error_of(client.ask("HYPERCACHE.SHARE", "plugin:t.keys-share", -1, "", "")).startswith("ERR unknown command")
     assert client.ask("COMMAND", "LIST", "FILTERBY", "PATTERN", "*t.keys*") == [b"t.keys"]
     assert "can use call only in a generator command" in error_of(client.ask("T.KEYS", "k", "call"))
+
+
+def test_share_query_of_a_quorum_store_needs_its_lease_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = make_cluster(1, levels=("quorum",))
+    replies = cluster.client(1, "quorum").send("T.KEYS", "key:", "gate")
+    cluster.wait(lambda: GATES)
+    monkeypatch.setattr(cluster.node(1).sharding.quorum, "holds_lease", lambda: False)
+    assert error_of(open_gates(cluster, replies)).startswith(("TRYAGAIN", "CLUSTERDOWN"))
 
 
 def test_own_tryagain_reaches_the_client_without_a_retry() -> None:
@@ -304,7 +358,7 @@ def open_gates(cluster: SimulatedCluster, replies: list[Any]) -> Any:
 
     def is_answered() -> bool:
         while GATES:
-            GATES.pop().callback(None)
+            GATES.pop().callback(b"")
         return bool(replies)
 
     cluster.wait(is_answered)
@@ -351,7 +405,8 @@ def test_node_without_the_plugin_gives_a_clear_error() -> None:
     cluster.stop(2)
     cluster.start(2)
     cluster.wait(lambda: cluster.serving() == [1, 2])
-    assert "needs its plug-in on all cache nodes" in error_of(cluster.ask(1, "T.KEYS", ""))
+    for request in (("T.KEYS", ""), ("T.UPPER", cluster.key_of(2))):
+        assert "a node lacks the plug-in" in error_of(cluster.ask(1, *request))
 
 
 def test_share_reply_may_be_larger_than_a_frame() -> None:

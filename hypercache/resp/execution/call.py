@@ -59,14 +59,16 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     took = observed.took_ns = observed.timer() - began
     if reply is None and note_suspended(session, entry, request):
         return None
-    if took >= observed.slow_ns and SKIP_SLOWLOG not in entry.traits and not _will_block(entry, request, reply):
+    if took >= observed.slow_ns and SKIP_SLOWLOG not in entry.traits and not _will_wait(entry, request, reply):
         observed.note_slow(session, request, took // 1000)
     if reply is not None:
         note_if_large(session, request, reply, took)
     return reply
 
 
-def _will_block(entry: Command, request: list[bytes], reply: bytes | None) -> bool:
+def _will_wait(entry: Command, request: list[bytes], reply: bytes | None) -> bool:
+    if entry.is_async:
+        return reply is None
     return entry.blocks is not None and reply in _NIL_REPLIES and entry.blocks.seconds(request) is not None
 
 

@@ -47,6 +47,7 @@ class _Run(msgspec.Struct, eq=False):
     result: Any = None
     failure: BaseException | None = None
     timer: IDelayedCall | None = None  # its timeout
+    forget: Callable[[], object] = bool  # the result of `StepScheduler.on_cancel`
     is_over: bool = False
 
 
@@ -95,8 +96,8 @@ class StepScheduler:
         self._wall = wall
         self._threads = cast("IReactorThreads", clock)  # only a command that hands work to a thread needs a real reactor
         self._timer = timer
-        self._runs: dict[Session, list[_Run]] = {}  # all unfinished walks
-        self._running: deque[_Run] = deque()  # those that wait for their next time slice
+        self._cancellers: dict[Session, list[Callable[[], None]]] = {}
+        self._running: deque[_Run] = deque()  # the walks that wait for their next time slice
         self._current: _Run | None = None  # the one that is executing
 
     @property
@@ -135,15 +136,28 @@ class StepScheduler:
         ``done`` gets the reply, possibly before this returns. It is not called for a closed session.
         """
         run = _Run(session, walk, done)
-        self._runs.setdefault(session, []).append(run)
+        run.forget = self.on_cancel(session, partial(self._end, run))
         self._add(run)
         if timeout and not run.is_over:
             run.timer = self.clock.callLater(timeout, self._time_out, run, timeout_reply)
 
     def cancel(self, session: Session) -> None:
-        """Close the walks of a session, without a reply."""
-        for run in tuple(self._runs.get(session, ())):
-            self._end(run)
+        """Close the walks of a session, without a reply, and cancel its asynchronous commands on other nodes."""
+        for cancel in self._cancellers.pop(session, ()):
+            cancel()
+
+    def on_cancel(self, session: Session, cancel: Callable[[], None]) -> Callable[[], None]:
+        """Have `cancel` call a function. Return the function that undoes this."""
+        self._cancellers.setdefault(session, []).append(cancel)
+
+        def forget() -> None:
+            cancellers = self._cancellers.get(session, [])
+            if cancel in cancellers:
+                cancellers.remove(cancel)
+                if not cancellers:
+                    del self._cancellers[session]
+
+        return forget
 
     def now_ms(self, session: Session) -> int:
         """Return the time in Unix milliseconds."""
@@ -159,12 +173,10 @@ class StepScheduler:
         if run.is_over:
             return
         run.is_over = True
-        runs = self._runs[run.session]
-        runs.remove(run)
-        if not runs:
-            del self._runs[run.session]
+        run.forget()
         if run.timer is not None:
             run.timer.cancel()
+        run.forget, run.timer = bool, None  # break the reference cycles
         if run is not self._current:
             run.walk.close()
 

@@ -6,16 +6,15 @@ from typing import TYPE_CHECKING
 
 from hypercache.limits import NESTED_REQUEST_POLL_SECONDS
 from hypercache.resp.execution.engine import Engine
-from hypercache.resp.execution.run_as import AS_ASYNC
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.replies import error
 from hypercache.resp.session import Session, internal_session
-from hypercache.resp.table import command
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.table import CommandTable
 
 
 def nested_session(outer: Session, store: StoreLike) -> Session:
@@ -23,20 +22,20 @@ def nested_session(outer: Session, store: StoreLike) -> Session:
     session = internal_session(outer.server, store, outer.last_ms)
     session.account, session.resp, session.writes = outer.account, outer.resp, outer.writes
     session.client_id, session.address, session.import_source = outer.client_id, outer.address, outer.import_source
-    session.nested = True
+    session.nesting = outer.nesting + 1
     return session
 
 
 class NestedRequest:
     """One request of a session without a connection. ``done`` gets the reply, possibly before `start` returns."""
 
-    def __init__(self, session: Session, done: Callable[[bytes], None]) -> None:
+    def __init__(self, session: Session, table: CommandTable, done: Callable[[bytes], None]) -> None:
         steps = session.server.local.steps
         assert steps is not None, "only commands that may wait have nested requests"
         self._steps = steps
         self._session = session
         self._done = done
-        self._engine = Engine(session, session.server.table, RequestParser(), self._resume)
+        self._engine = Engine(session, table, RequestParser(), self._resume)
         self._is_busy = self._is_over = False
 
     def start(self, request: list[bytes]) -> None:
@@ -60,6 +59,8 @@ class NestedRequest:
             steps.after_commands()
         finally:
             self._is_busy = False
+        if self._is_over:
+            return
         if not engine.stalled:
             self._is_over = True
             assert isinstance(reply, bytes), "the engine joins its replies"
@@ -67,21 +68,3 @@ class NestedRequest:
             self._done(error(session.withheld_error) if session.withheld_error else reply)
         elif not engine.waiting:
             steps.clock.callLater(NESTED_REQUEST_POLL_SECONDS if session.server.halts else 0, self._resume)
-
-
-@command(
-    AS_ASYNC.decode(),
-    -4,
-    "readonly",
-    "Runs a forwarded asynchronous command with its user's permissions.",
-    group="server",
-    answers_later=True,
-    between_nodes=True,
-)
-def as_user_async(session: Session, args: list[bytes]) -> None:
-    """Run a request as a user: ``name rules command argument …``."""
-    nested = nested_session(session, session.store)
-    nested.account = session.server.users.remote_account(args[1], args[2])
-    nested.forwarded, nested.origin_link = True, session.origin_link
-    nested.readonly, nested.tracking = session.readonly, session.tracking
-    session.later = lambda done: NestedRequest(nested, done).start(args[3:])

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _AS: Final = "hypercache.as"
 AS_ASYNC: Final = b"hypercache.asuser"
-"""Precedes an asynchronous command: ``name rules command argument …``."""
+"""Precedes a forwarded asynchronous command: ``name rules command argument …``. It is no command itself."""
 
 
 def as_user(session: Session, entry: Command, request: list[bytes]) -> list[bytes]:
