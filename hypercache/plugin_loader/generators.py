@@ -53,9 +53,10 @@ def contained_walk(name: str, session: Session, function: Callable[[], Any], ste
     Without ``may_wait``, the walk yields only None.
     """
     try:
-        generator = step(function)
-        if not isgenerator(generator):
-            return generator
+        result = step(function)
+        if not isgenerator(result):
+            return result
+        generator: Steps = result
         resume = partial(generator.send, None)
         try:
             while True:

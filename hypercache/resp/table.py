@@ -98,13 +98,14 @@ class Shares(msgspec.Struct, frozen=True):
         entry: the command that each node runs on its own slots, from `hypercache.resp.commands.cluster.shard_queries` or
             `hypercache.resp.shares.share_query`.
         arguments: that command's arguments after the ring version.
-        join: receives the nodes' replies, none of which is an error. Returns the final reply or the next step.
+        join: receives the nodes' replies, none of which is an error. Returns the final reply or the next step. In a
+            plug-in's asynchronous command it may be a generator.
         same_assignment: whether a plug-in's command starts again if slots have moved since its previous step.
     """
 
     entry: Command
     arguments: list[bytes]
-    join: Callable[[list[bytes]], bytes | Pieces | Shares]
+    join: Callable[[list[bytes]], Any]
     same_assignment: bool = False
 
 

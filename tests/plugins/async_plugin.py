@@ -70,6 +70,11 @@ def late_set(session: Any, args: list[bytes]) -> Steps:
     return (yield call(session, b"SET", b"late", b"v"))
 
 
+@command("t.events", 1, group="t")
+def events(session: Any, args: list[bytes]) -> bytes:
+    return bulks([each.encode() for each in EVENTS])
+
+
 def _call(session: Any, args: list[bytes]) -> Steps:
     yield
     return (yield call(session, *args[2:]))

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from hypercache.config import PluginSettings
 from hypercache.errors import CommandError
-from hypercache.limits import WORK_AT_ONCE_BYTES
+from hypercache.limits import STEP_PAUSE_SECONDS, STEPS_PER_SLICE_MAX_COUNT, WORK_AT_ONCE_BYTES
 from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.plugin_loader.stopwatch import Stopwatch
@@ -108,6 +108,21 @@ def test_fault_in_declared_steps_harms_only_their_command(fault: Callable[[], An
     node = Node(with_steps(steps))
     assert b"plug-in command 'old.steps'" in node.run("OLD.STEPS")
     assert node.run("SET", "key", "v") == OK
+
+
+def test_short_walks_that_queue_behind_a_long_one_do_not_pause() -> None:
+    def walk(steps: int) -> Any:
+        yield from [None] * steps
+        return OK
+
+    clock, session = Clock(), Node().client.session
+    scheduler = StepScheduler(clock, clock.seconds)
+    replies: list[bytes] = []
+    for steps in (STEPS_PER_SLICE_MAX_COUNT, *[0] * 50):
+        scheduler.go(session, walk(steps), replies.append)
+    assert not replies
+    clock.pump([STEP_PAUSE_SECONDS] + [STEP_PAUSE_SECONDS / 100] * 100)
+    assert replies == [OK] * 51
 
 
 def test_stopwatch_times_each_step_and_join() -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import socket
 from contextlib import closing
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.conftest import free_port
+from hypercache.resp.replies import bulks
+from tests.conftest import free_port, wait_until
 from tests.harness.processes import ProcessCluster, SocketClient
 from tests.plugins.conftest import ROOT
 
@@ -65,3 +67,12 @@ def test_commands_work_through_every_port(ports: dict[str, int], kind: str, leve
         assert ann.ask("T.DROP", "doc:1") == 11
         assert client.ask("T.DROP", "doc:") == 19
         assert plain.ask("DBSIZE") == 0
+
+
+def test_closing_a_proxys_client_cancels_its_share_queries(ports: dict[str, int]) -> None:
+    with closing(SocketClient(ports["node"])) as observer:
+        before = len(observer.ask("T.EVENTS"))
+        with socket.create_connection(("127.0.0.1", ports["proxy"])) as client:
+            client.sendall(bulks([b"SELECT", b"async"]) + bulks([b"T.KEYS", b"", b"gate"]))
+            wait_until(lambda: observer.ask("T.EVENTS")[before:] == [b"share"], what="the share query")
+        wait_until(lambda: observer.ask("T.EVENTS")[before:] == [b"share", b"cancelled", b"closed"], what="its cancellation")

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 class Wait(msgspec.Struct, frozen=True):
     """Suspends the walk that yields it. ``start`` gets a callback, whose argument is sent back to the walk."""
 
-    start: Callable[[Done], object]
+    start: Callable[[Callable[[Any], object]], object]
 
 
 class _Run(msgspec.Struct, eq=False):
@@ -216,10 +216,12 @@ class StepScheduler:
         if run.is_over:
             run.walk.close()
         self._running.popleft()
-        if work is None and not run.is_over:
+        is_preempted = work is None and not run.is_over
+        if is_preempted:
             self._running.append(run)
         if self._running:
-            self.clock.callLater(SCATTER_PAUSE_SECONDS if isinstance(work, Wait) else STEP_PAUSE_SECONDS, self._run_slice)
+            # A full pause after each short walk would limit them to 1,000 per second.
+            self.clock.callLater(STEP_PAUSE_SECONDS if is_preempted else SCATTER_PAUSE_SECONDS, self._run_slice)
         if reply is not None:
             run.done(reply)
         elif work is not None and not run.is_over:
