@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 class Wait(msgspec.Struct, frozen=True):
     """Suspends the walk that yields it. ``start`` gets a callback, whose argument is sent back to the walk."""
 
-    start: Callable[[Callable[[Any], object]], object]
+    start: Callable[[Any], object]
 
 
 class _Run(msgspec.Struct, eq=False):
