@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.resp.replies import OK, bulk, set_of
+from hypercache.resp.replies import OK, bulks
 from hypercache.resp.shares import Shares, call, decode_reply, gather_command, require_key_access
 from hypercache.resp.table import command
 from hypercache.search.arguments import unsupported
@@ -180,7 +180,7 @@ def ft_info(session: Session, args: list[bytes]) -> Shares:
 @_command("ft._list", 1, "readonly", "Returns the names of the indexes.", complexity="O(N) for N indexes", cluster_wide=True)
 def ft_list(session: Session, args: list[bytes]) -> bytes:
     """List the indexes of the selected store."""
-    return set_of(session.resp, [bulk(name) for name in sorted(catalog_of(session).definitions)])
+    return bulks(sorted(catalog_of(session).definitions))
 
 
 def _refuse(session: Session, args: list[bytes]) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from itertools import takewhile
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 Hit = tuple[bytes, SortValue, float]
 """A key, its value for SORTBY, and its distance in a KNN query."""
+
+# Testing all documents costs about as much as looking up and testing this fraction of them.
+_READ_ALL_SPEEDUP: Final = 4
 
 _KEY: Final = itemgetter(0)
 _SORT_VALUE: Final = itemgetter(1)
@@ -55,6 +58,21 @@ def _in_order(hits: list[Hit], is_descending: bool) -> list[Hit]:
     hits = sorted(hits, key=_KEY)
     with_value = sorted([hit for hit in hits if hit[1] is not None], key=_SORT_VALUE, reverse=is_descending)
     return with_value + [hit for hit in hits if hit[1] is None]
+
+
+def _hits_before(last: Hit | None, documents: list[Document], values: Sequence[Any], is_descending: bool) -> list[Hit]:
+    """Return the hits for those documents that `_in_order` puts before ``last``."""
+    pairs = zip(documents, values, strict=True)
+    if last is None:
+        return [(each.key, value, 0.0) for each, value in pairs]
+    key, limit, _ = last
+    if limit is None:
+        return [(each.key, value, 0.0) for each, value in pairs if value is not None or each.key < key]
+    return [
+        (each.key, value, 0.0)
+        for each, value in pairs
+        if value is not None and (each.key < key if value == limit else (value > limit) == is_descending)
+    ]
 
 
 def batch_size(query: Query) -> int:
@@ -102,17 +120,23 @@ class Search:
 
     def _find_best(self, snapshot: Snapshot) -> Generator[None, None, Matches]:
         condition, wanted, is_descending = self._query.condition, self._request.end, self._request.is_descending
+        if condition.estimate(self._index) * _READ_ALL_SPEEDUP > len(self._index.documents):
+            batches = snapshot.read_all(batch_size(self._query))
+        else:
+            batches = snapshot.read(condition.candidates(self._index), batch_size(self._query))
         total = 0
         hits: list[Hit] = []
-        for number, documents in enumerate(snapshot.read(condition.candidates(self._index), batch_size(self._query))):
+        last: Hit | None = None  # no hit after this one can be among the best
+        for number, documents in enumerate(batches):
             if number:
                 yield
             matches = condition.select(documents)
             total += len(matches)
             if wanted:
-                hits += [(each.key, value, 0.0) for each, value in zip(matches, self._sort_values(matches), strict=True)]
+                hits += _hits_before(last, matches, self._sort_values(matches), is_descending)
             if len(hits) > 2 * wanted:
                 hits = _in_order(hits, is_descending)[:wanted]
+                last = hits[-1]
         return Matches(total, hits if len(hits) <= wanted else _in_order(hits, is_descending)[:wanted])
 
     def _find_nearest(self, snapshot: Snapshot, nearest: Nearest) -> Generator[None, None, Matches]:

@@ -141,9 +141,13 @@ class Index:
             self.vectors[field.position].remove(old or ())
             self.vectors[field.position].add(key, new or ())
         elif field.position in self.postings and old != new:
-            old_terms, new_terms = (distinct_words(each or "") if field.type == TEXT else set(each or ()) for each in (old, new))
-            self.postings[field.position].remove(key, old_terms - new_terms)
-            self.postings[field.position].add(key, new_terms - old_terms)
+            postings, terms_of = self.postings[field.position], distinct_words if field.type == TEXT else set
+            added: set[Any] = terms_of(new or "")
+            if old:
+                old_terms = terms_of(old)
+                postings.remove(key, old_terms - added)
+                added -= old_terms
+            postings.add(key, added)
 
     def _count_document(self, document: Document, sign: int) -> None:
         size = _DOCUMENT_BYTES + len(document.key)
@@ -165,7 +169,7 @@ def _total(counts: Counter[int], owned: Sequence[int]) -> int:
 
 
 class Snapshot:
-    """The documents of an index at one moment. Nothing is copied: the index saves each document that it replaces."""
+    """The documents of an index at one moment. The index saves each document that it replaces."""
 
     def __init__(self, index: Index, owned: Slots) -> None:
         self._index = index
@@ -182,6 +186,15 @@ class Snapshot:
             yield from self._read(keys, seen, batch_size)
         if self.replaced:
             yield from self._read(list(self.replaced), seen, batch_size)
+
+    def read_all(self, batch_size: int) -> Iterator[list[Document]]:
+        """Yield all documents in batches. Per document, this is several times faster than `read`. Call it before any change."""
+        assert not self.replaced
+        remaining, owned = list(self._index.documents.values()), self._owned
+        while remaining:
+            documents = remaining[-batch_size:]
+            del remaining[-batch_size:]
+            yield documents if owned is None else [each for each in documents if owned[each.slot]]
 
     def _read(self, keys: list[bytes], seen: set[bytes], batch_size: int) -> Iterator[list[Document]]:
         current, replaced, owned = self._index.documents, self.replaced, self._owned

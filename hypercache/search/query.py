@@ -120,9 +120,13 @@ class NumberRange(Condition, frozen=True):
 
     def select(self, documents: list[Document]) -> list[Document]:
         position, low, high = self.position, self.low, self.high
-        return list(
-            {each.key: each for each in documents for value in each.values[position] or () if low <= value <= high}.values()
-        )
+        matches = []
+        for each in documents:
+            for value in each.values[position] or ():
+                if low <= value <= high:
+                    matches.append(each)
+                    break
+        return matches
 
     def candidates(self, index: Index) -> Iterator[list[bytes]]:
         return index.postings[self.position].keys_in_range(self.low, self.high)

@@ -52,13 +52,13 @@ _NAME: Final = re.compile(WORD_CHARACTER + "++")
 _PARAMETER: Final = re.compile(rf"\$({WORD_CHARACTER}++)")
 # Words with the punctuation between them that is no operator, as in "don't", "e-mail" or "ann@example.org".
 _WORDS: Final = re.compile(rf"(\*?)({WORD_CHARACTER}(?:{WORD_CHARACTER}|[-.,'/;!#&+^?<`]|[@:](?={WORD_CHARACTER}))*+)(\*?)")
-_PUNCTUATION: Final = re.compile(r"[\s.,/;!#&+^?`]*+")
+_PUNCTUATION: Final = re.compile(r"[\s.,/;!#&+^?`]++")
 _PHRASE: Final = re.compile(r"""(["'])((?:(?!\1)[^\\]|\\.)*+)\1""", re.DOTALL)
 _TAG: Final = re.compile(r"((?:[^\\|{}*]|\\.)*+)(\*?)", re.DOTALL)
 _VALUE: Final = re.compile(r"(?:[^\s\\\[\](){},;|]|\\.)++", re.DOTALL)
 _COMPARISON: Final = re.compile(r"[<>=!]=|[<>]")
 _MISSING: Final = re.compile(r"ismissing\s*\(\s*@", re.IGNORECASE)
-_SPACE: Final = re.compile(r"\s*+")
+_SPACE: Final = re.compile(r"\s++")
 _OPERAND_ENDS: Final = (")", "|", "=>")
 _UNSUPPORTED_OPERATORS: Final = {"%": "fuzzy matching (%)", "~": "the optional operator (~)", "w'": "wildcard matching (w'...')"}
 _INNER_WILDCARD: Final = "a wildcard (*) in the middle of a term"
@@ -77,18 +77,21 @@ def parse_query(schema: Schema, request: Request) -> Query:
 
 
 class _Scanner:
-    """A position in a query. Each method first skips white space."""
+    """A position in a query. It is never at white space, which each method skips after what it consumes."""
 
     def __init__(self, text: str, parameters: Mapping[bytes, bytes]) -> None:
         self.text = text
-        self.position = 0
+        self.position = len(text) - len(text.lstrip())
         self._parameters = parameters
 
+    def _move_to(self, position: int) -> None:
+        space = _SPACE.match(self.text, position)
+        self.position = position if space is None else space.end()
+
     def match(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
-        self.skip(_SPACE)
         found = pattern.match(self.text, self.position)
         if found is not None:
-            self.position = found.end()
+            self._move_to(found.end())
         return found
 
     def require(self, pattern: re.Pattern[str], expected: str) -> re.Match[str]:
@@ -97,22 +100,17 @@ class _Scanner:
             raise self.error(f"expected {expected}")
         return found
 
-    def skip(self, pattern: re.Pattern[str]) -> None:
-        if found := pattern.match(self.text, self.position):
-            self.position = found.end()
-
     def is_at(self, symbols: str | tuple[str, ...]) -> bool:
-        self.skip(_SPACE)
         return self.text.startswith(symbols, self.position)
 
     def is_at_end(self) -> bool:
-        self.skip(_SPACE)
         return self.position == len(self.text)
 
     def accept(self, symbol: str) -> bool:
-        is_next = self.is_at(symbol)
-        self.position += len(symbol) * is_next
-        return is_next
+        if not self.text.startswith(symbol, self.position):
+            return False
+        self._move_to(self.position + len(symbol))
+        return True
 
     def expect(self, symbol: str) -> None:
         if not self.accept(symbol):
@@ -165,7 +163,7 @@ class _Parser:
         # In dialect 2 these are the intersections of a union, in dialect 1 the unions of an intersection.
         groups = [[self._operand(scope)]]
         while True:
-            self._input.skip(_PUNCTUATION)
+            self._input.match(_PUNCTUATION)
             is_alternative = self._input.accept("|")
             if not is_alternative and (self._input.is_at_end() or self._input.is_at(_OPERAND_ENDS)):
                 break
@@ -275,9 +273,8 @@ class _Parser:
 
     def _text(self, scope: Sequence[Field] | None) -> Condition | None:
         fields = self._text_fields if scope is None else scope
-        for operator, name in _UNSUPPORTED_OPERATORS.items():
-            if self._input.is_at(operator):
-                raise unsupported(name)
+        if self._input.is_at(tuple(_UNSUPPORTED_OPERATORS)):
+            raise unsupported(next(name for operator, name in _UNSUPPORTED_OPERATORS.items() if self._input.is_at(operator)))
         if phrase := self._input.match(_PHRASE):
             if not phrase[2]:
                 for field in scope or ():
@@ -296,7 +293,7 @@ class _Parser:
         return _combine(Intersection, operands)
 
     def _accept_adjacent(self, symbol: str) -> bool:
-        return self._input.text.startswith(symbol, self._input.position) and self._input.accept(symbol)
+        return not self._input.text[self._input.position - 1].isspace() and self._input.accept(symbol)
 
     def _word(self, fields: Sequence[Field]) -> Condition | None:
         found = self._input.require(_WORDS, "a word")

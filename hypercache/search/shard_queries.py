@@ -15,7 +15,7 @@ from hypercache.search.arguments import encode
 from hypercache.search.catalog import Indexer, catalog_of, no_such_index
 from hypercache.search.documents import Document, Projection, read_content
 from hypercache.search.execution import Matches, Search, batch_size, first_keys, merge
-from hypercache.search.limits import INFO_WAIT_SECONDS, QUERY_TIMEOUT_SECONDS, STEP_READ_BYTES
+from hypercache.search.limits import DELETE_TIMEOUT_SECONDS, INFO_WAIT_SECONDS, QUERY_TIMEOUT_SECONDS, STEP_READ_BYTES
 from hypercache.search.query_parser import parse_query
 from hypercache.search.replies import Statistics, encode_result, format_distance
 from hypercache.search.request import Request
@@ -172,14 +172,14 @@ def count_documents(session: Session, arguments: list[bytes]) -> Generator[None,
     )
 
 
-@share_query("ft.dropindex-keys")
+@share_query("ft.dropindex-keys", timeout=DELETE_TIMEOUT_SECONDS)
 def list_keys(session: Session, arguments: list[bytes]) -> Generator[None, None, bytes]:
     """Answer ``index definition start count`` with the first keys from ``start`` on, if the index still has that definition."""
     catalog, (name, definition, start, count) = catalog_of(session), arguments
     if catalog.definitions.get(name) != definition:
         raise no_such_index(name)
     indexer = catalog.indexer(name)
-    yield from indexer.subscription.catch_up(QUERY_TIMEOUT_SECONDS)
+    yield from indexer.subscription.catch_up(DELETE_TIMEOUT_SECONDS)
     return _reply((yield from first_keys(indexer.index, owned_slots(session), start, int(count))))
 
 

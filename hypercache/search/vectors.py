@@ -7,6 +7,7 @@ replica computes the same distances, and ties are real ties.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 _DTYPES: Final = {"FLOAT32": "<f4", "FLOAT64": "<f8"}
 _FIRST_BLOCK_COUNT: Final = 16
-# The candidates of a block are yielded in batches, nearest first, so that the limit can fall in between.
+# The candidates in one batch of `VectorIndex.keys_near`.
 _BATCH_COUNT: Final = 16
 # The approximate size of a `Vector` and its array object.
 _VECTOR_BYTES: Final = 200
@@ -87,11 +88,17 @@ class Target:
         result: list[float] = distances.tolist()
         return result
 
-    def lower_bounds(self, rows: NDArray[Any], lengths: NDArray[Any]) -> NDArray[Any]:
-        """Return a number for each row that is at most its distance."""
+    def products(self, rows: NDArray[Any]) -> NDArray[Any]:
+        """Return the dot product with each row, in the field's precision."""
+        with np.errstate(all="ignore"):
+            result: NDArray[Any] = rows @ self._elements
+        return result
+
+    def lower_bounds(self, products: NDArray[Any], lengths: NDArray[Any]) -> NDArray[Any]:
+        """Return a number for each of the `products` that is at most the distance."""
         with np.errstate(all="ignore"):
             length = np.sqrt(self._square)
-            products = (rows @ self._elements).astype(np.float64) + self._absolute_error
+            products = products.astype(np.float64) + self._absolute_error
             if self._metric == "L2":
                 bounds = (np.square(lengths) + self._square) * (1 - 2 * self._relative_error) - 2 * products
             elif self._metric == "IP":
@@ -109,10 +116,59 @@ class _Block:
         self.rows = np.empty((capacity, vector_type.dimensions), _DTYPES[vector_type.data_type])
         self.lengths = np.empty(capacity, np.float64)
         self.vectors: list[Vector] = []
+        self.is_shared = False  # whether a `_Scan` may still read that list
+
+    def own_vectors(self) -> list[Vector]:
+        """Return ``vectors`` for a change."""
+        if self.is_shared:
+            self.vectors, self.is_shared = self.vectors.copy(), False
+        return self.vectors
+
+
+class _Scan:
+    """The dot products of some blocks. Choosing among several blocks at once leaves fewer candidates."""
+
+    def __init__(self, target: Target) -> None:
+        self.count = 0
+        self._target = target
+        # For each block: the position of its first row in the scan, and its data when it was added.
+        self._starts: list[int] = []
+        self._vectors: list[list[Vector]] = []
+        self._products: list[NDArray[Any]] = []
+        self._lengths: list[NDArray[Any]] = []
+
+    def add(self, block: _Block) -> int:
+        """Multiply a block, and return the bytes that this has read."""
+        rows, block.is_shared = block.rows[: len(block.vectors)], True
+        self._starts.append(self.count)
+        self._vectors.append(block.vectors)
+        self._products.append(self._target.products(rows))
+        self._lengths.append(block.lengths[: len(rows)].copy())
+        self.count += len(rows)
+        return rows.nbytes
+
+    def keys_near(self, limit: Callable[[], float]) -> Iterator[list[bytes]]:
+        """See `VectorIndex.keys_near`. The nearest come first, and usually lower the limit so that few others remain."""
+        if not self.count:
+            return
+        bounds = self._target.lower_bounds(np.concatenate(self._products), np.concatenate(self._lengths))
+        order = np.argpartition(bounds, min(_BATCH_COUNT, self.count - 1))
+        first, others = order[:_BATCH_COUNT], order[_BATCH_COUNT:]
+        yield self._keys(first[bounds[first] <= limit()])
+        others = others[bounds[others] <= limit()]
+        others = others[np.argsort(bounds[others])]
+        for start in range(0, len(others), _BATCH_COUNT):
+            if bounds[others[start]] > limit():
+                break
+            yield self._keys(others[start : start + _BATCH_COUNT])
+
+    def _keys(self, positions: NDArray[Any]) -> list[bytes]:
+        blocks = [(bisect_right(self._starts, each) - 1, each) for each in positions.tolist()]
+        return [self._vectors[block][position - self._starts[block]].key for block, position in blocks]
 
 
 class VectorIndex:
-    """The vectors of one field, in blocks without gaps. Each block is twice as large as the one before, up to a limit."""
+    """The vectors of one field, in blocks without gaps. Each block is 4 times as large as the one before, up to a limit."""
 
     def __init__(self, vector_type: VectorType) -> None:
         self._type = vector_type
@@ -131,11 +187,11 @@ class VectorIndex:
         """Append the vectors of a key."""
         for vector in vectors:
             if not self._blocks or len(self._blocks[-1].vectors) == len(self._blocks[-1].rows):
-                capacity = 2 * len(self._blocks[-1].rows) if self._blocks else _FIRST_BLOCK_COUNT
+                capacity = 4 * len(self._blocks[-1].rows) if self._blocks else _FIRST_BLOCK_COUNT
                 capacity = min(capacity, VECTOR_BLOCK_MAX_COUNT, VECTOR_BLOCK_MAX_BYTES // self._type.size)
                 self._blocks.append(_Block(self._type, capacity))
             vector.key = key
-            self._blocks[-1].vectors.append(vector)
+            self._blocks[-1].own_vectors().append(vector)
             self._place(vector, len(self._blocks) - 1, len(self._blocks[-1].vectors) - 1)
             self._count += 1
 
@@ -143,7 +199,7 @@ class VectorIndex:
         """Remove vectors, and fill each gap with the last vector. They keep their elements, for searches that are under way."""
         for vector in vectors:
             vector.elements = vector.elements.copy()
-            last = self._blocks[-1].vectors.pop()
+            last = self._blocks[-1].own_vectors().pop()
             if last is not vector:
                 self._place(last, vector.block, vector.row)
             if not self._blocks[-1].vectors:
@@ -155,18 +211,17 @@ class VectorIndex:
 
         The index may change between batches too. Vectors only move towards the first block, so the search starts at the last.
         """
-        number = len(self._blocks)
+        number, step_bytes, scan = len(self._blocks), 0, _Scan(target)
         while (number := min(number, len(self._blocks)) - 1) >= 0:
-            block = self._blocks[number]
-            vectors = block.vectors.copy()
-            bounds = target.lower_bounds(block.rows[: len(vectors)], block.lengths[: len(vectors)])
-            rows = np.flatnonzero(bounds <= limit())
-            rows = rows[np.argsort(bounds[rows])]
-            yield []
-            for start in range(0, len(rows), _BATCH_COUNT):
-                if bounds[rows[start]] > limit():
-                    break
-                yield [vectors[row].key for row in rows[start : start + _BATCH_COUNT].tolist()]
+            if step_bytes + self._blocks[number].rows.nbytes > VECTOR_BLOCK_MAX_BYTES and step_bytes:
+                number, step_bytes = number + 1, 0
+                yield []
+                continue
+            step_bytes += scan.add(self._blocks[number])
+            if scan.count >= VECTOR_BLOCK_MAX_COUNT:
+                yield from scan.keys_near(limit)
+                scan = _Scan(target)
+        yield from scan.keys_near(limit)
 
     def dispose(self) -> Iterator[None]:
         """Release the blocks in steps."""
@@ -179,5 +234,5 @@ class VectorIndex:
         block.rows[row] = vector.elements
         with np.errstate(all="ignore"):
             block.lengths[row] = np.linalg.norm(vector.elements.astype(np.float64))
-        block.vectors[row] = vector
+        block.own_vectors()[row] = vector
         vector.elements, vector.block, vector.row = block.rows[row], number, row

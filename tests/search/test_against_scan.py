@@ -17,7 +17,7 @@ from hypercache.search.query_parser import parse_query
 from hypercache.search.request import parse_request
 from hypercache.search.schema import parse_schema
 from tests.harness.cluster import encoded
-from tests.search.model import METRICS, Model
+from tests.search.model import METRICS, Model, packed
 from tests.search.nodes import check, fill, simulated
 
 
@@ -58,11 +58,12 @@ class Hashes:
             self.apply(between_steps())
 
 
-@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("number", [0, 1, *(pytest.param(each, marks=pytest.mark.slow) for each in range(2, 6))])
 def test_search_sees_the_documents_of_its_start_while_they_change(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name in ((execution, "STEP_KEYS_COUNT"), (postings, "STEP_KEYS_COUNT"), (vectors, "_BATCH_COUNT")):
         monkeypatch.setattr(module, name, 3)
-    monkeypatch.setattr(vectors, "_FIRST_BLOCK_COUNT", 2)
+    for name, value in (("_FIRST_BLOCK_COUNT", 2), ("VECTOR_BLOCK_MAX_BYTES", 128), ("VECTOR_BLOCK_MAX_COUNT", 12)):
+        monkeypatch.setattr(vectors, name, value)
     model = Model(Random(number))
     hashes = Hashes(model.definition())
     for key in model.keys:
@@ -89,6 +90,7 @@ def test_nearest_neighbors_are_exact_where_single_precision_is_not(metric: str, 
     assert found == [5, *(b"%03d" % number for number in np.argsort(distances, kind="stable")[:5])]
 
 
+@pytest.mark.slow
 def test_reported_memory_is_near_the_real_one_and_is_freed_in_steps() -> None:
     model = Model(Random(1), keys=1500)
     hashes = Hashes(model.definition())
@@ -111,17 +113,18 @@ def test_reported_memory_is_near_the_real_one_and_is_freed_in_steps() -> None:
     assert not hashes.index.documents
 
 
-@pytest.mark.parametrize("query", ["-@n:[1 1]", "@title:*ee*", "@n:[-inf inf]", "@tags:{ab|abc|bc}"])
-def test_large_search_yields_and_waits_for_no_disposal(query: str) -> None:
+def test_large_search_yields_and_disposal_waits_for_it() -> None:
     model = Model(Random(1), keys=1500)
     hashes = Hashes(model.definition())
     for key in model.keys:
         hashes.apply(model.write(key))
-    expected, disposal, steps = hashes.search(["FT.SEARCH", "idx", query]), hashes.index.dispose(), []
+    query = "@title:*ee* @v:[VECTOR_RANGE inf $v]"
+    command = ["FT.SEARCH", "idx", query, "PARAMS", 2, "v", packed([1, 2, 3], model.code)]
+    expected, disposal, steps = hashes.search(command), hashes.index.dispose(), []
 
     def dispose() -> list[Any]:
         steps.extend(next(disposal) for _ in range(100))
         return []
 
-    assert hashes.search(["FT.SEARCH", "idx", query], dispose) == expected
-    assert len(steps) >= 200
+    assert hashes.search(command, dispose) == expected
+    assert len(steps) >= 500

@@ -121,6 +121,19 @@ def test_transaction_on_an_unsharded_store_searches_from_any_node() -> None:
     assert client.ask("EXEC") == [0, [1, b"doc:0", [b"t", b"y"]]]
 
 
+def test_document_that_stops_matching_between_the_rounds_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, client = with_documents(3, 3)
+    apply(client, [["DEL", "doc:0"], ["HSET", "doc:1", "t", "y"]])
+    monkeypatch.setattr(commands, "merge", lambda *_: (3, [b"doc:0", b"doc:1", b"doc:2"]))
+    assert client.ask("FT.SEARCH", "idx", "@t:{x}", "RETURN", 1, "t") == [1, b"doc:2", [b"t", b"x"]]
+
+
+def test_transaction_on_a_sharded_store_cannot_search() -> None:
+    _, client = with_documents(3, 3, "cluster.sharding=on")
+    apply(client, [["MULTI"], ["FT.SEARCH", "idx", "*"]])
+    assert "SHARDING" in str(client.ask("EXEC"))
+
+
 def test_node_without_numpy_fails_only_the_searches_of_vector_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, client = with_documents(3, 2)
     apply(client, [["FT.CREATE", "vectors", "SCHEMA", "v", *VECTOR.split()]])

@@ -12,6 +12,7 @@ import pytest
 from hypercache.errors import CommandError
 from hypercache.search import shard_queries
 from hypercache.search.schema import decode_definition, encode_definition
+from hypercache.store_plugins import Subscription
 from tests.search.model import packed
 from tests.search.nodes import apply, keys, pairs, simulated
 
@@ -306,6 +307,18 @@ def test_timeout(shared: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shard_queries, "monotonic", lambda: next(readings) / 100)
     assert "Timeout limit was reached" in str(keys(shared, "*=>[KNN 1 @v $v]", *PARAMETERS, "TIMEOUT", 5))
     assert keys(shared, "*=>[KNN 1 @v $v]", *PARAMETERS, "TIMEOUT", 0) == "b"
+
+
+def test_search_waits_for_a_scan_and_info_reports_its_progress(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert create(client, "SCHEMA t TAG") == b"OK"
+
+    def time_out(self: Subscription, seconds: float) -> Any:
+        raise CommandError("TRYAGAIN still indexing")
+
+    monkeypatch.setattr(Subscription, "catch_up", time_out)
+    monkeypatch.setattr(Subscription, "progress", 0.25)
+    info = pairs(client.ask("FT.INFO", "idx"))
+    assert (str(keys(client, "*")), info[b"indexing"], info[b"percent_indexed"]) == ("TRYAGAIN still indexing", 1, b"0.25")
 
 
 def test_reply_is_limited_by_output_max() -> None:

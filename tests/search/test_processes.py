@@ -51,6 +51,15 @@ def use_redis_py(client: Any) -> None:
     assert not any(client.exists(f"user:{number}") for number in range(20))
 
 
+def use_acls(client: RawClient) -> None:
+    client.ask("ACL", "SETUSER", "user", "on", ">secret", "~own:*", "+@all")
+    client.ask("AUTH", "user", "secret")
+    for command in ("FT.SEARCH idx *", "FT.DROPINDEX idx DD", "FT.CREATE all SCHEMA t TAG"):
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.ask(*command.split())
+    assert client.ask("FT.CREATE", "own", "PREFIX", 1, "own:", "SCHEMA", "t", "TAG") == b"OK"
+
+
 @pytest.mark.parametrize("level", ["async", "quorum", "raft"])
 def test_indexes_survive_crashes_and_a_restore(tmp_path: Path, level: str) -> None:
     model = Model(random.Random(level), is_json=level != "async")
@@ -69,6 +78,7 @@ def test_indexes_survive_crashes_and_a_restore(tmp_path: Path, level: str) -> No
             await until_true(lambda: connect(proxy, level).set("probe", 1), "the store")
             await asyncio.to_thread(lambda: fill(RawClient(proxy, level), model))
             await asyncio.to_thread(lambda: use_redis_py(connect(proxy, level)))
+            await asyncio.to_thread(lambda: use_acls(RawClient(proxy, level)))
             for node in (second, third, proxy):
                 await compare(node, changes=1)
             backup = str(tmp_path / "backup")
