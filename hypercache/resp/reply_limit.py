@@ -101,5 +101,11 @@ def transaction_replies(
     return replies
 
 
+def check_reply_size(session: Session, size: int) -> None:
+    """Raise CommandError if a reply that has ``size`` bytes so far exceeds the current ``resp.output_max``."""
+    if size > REPLY_UNCHECKED_BYTES and size > _limit(session):
+        raise CommandError(_TOO_LARGE)
+
+
 def _limit(session: Session) -> int:
     return max(session.server.config.output_max(), REPLY_UNCHECKED_BYTES)

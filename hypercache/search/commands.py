@@ -13,6 +13,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.replies import OK, bulks
+from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import Shares, call, decode_reply, gather_command, require_key_access
 from hypercache.resp.table import command
 from hypercache.search.arguments import unsupported
@@ -25,7 +26,6 @@ from hypercache.search.schema import decode_definition, encode_definition, parse
 from hypercache.search.shard_queries import (
     Answer,
     check_numpy,
-    check_reply_size,
     count_documents,
     decode_answers,
     find_matches,

@@ -10,6 +10,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.replies import OK, bulk
+from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import owned_slots, share_query
 from hypercache.search.arguments import encode
 from hypercache.search.catalog import Indexer, catalog_of, no_such_index
@@ -41,12 +42,6 @@ class Answer(msgspec.Struct):
 def decode_answers(replies: list[bytes], answer_type: type[_T]) -> list[_T]:
     """Decode the replies of a query of this module."""
     return [msgspec.msgpack.decode(memoryview(reply)[reply.index(b"\n") + 1 : -2], type=answer_type) for reply in replies]
-
-
-def check_reply_size(session: Session, size: int) -> None:
-    """Raise CommandError if the documents of a reply exceed the output limit."""
-    if size > session.settings.resp.output_max:
-        raise CommandError("ERR the reply would be larger than resp.output_max; use LIMIT or RETURN")
 
 
 def _reply(answer: Any) -> bytes:
