@@ -13,7 +13,7 @@ from hypercache.errors import CommandError
 from hypercache.json_documents.selectors import TIMED_OUT, Condition, Evaluation, Match, Segment, select
 
 PATTERN_LENGTH_MAX: Final = 1024
-PATTERN_EXPANSION_MAX: Final = 200_000
+PATTERN_EXPANSION_MAX: Final = 100_000
 """The limit for a pattern's length times its repetition counts. The compiler expands repetitions, and has no timeout."""
 
 _PATTERNS_CACHED: Final = 16

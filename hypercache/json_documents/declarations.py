@@ -47,4 +47,4 @@ class JSONConverter:
 
     def to_rdb(self, value: Blob) -> tuple[int, list[bytes]]:
         """Return the encoding and the items of a document."""
-        return _TEXT_ENCODING, [value.read(0, len(value))]
+        return _TEXT_ENCODING, [bytes(value)]

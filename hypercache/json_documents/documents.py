@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Raw
 
 from hypercache.errors import CommandError
+from hypercache.json_documents.differences import write_differences
 from hypercache.json_documents.paths import Path
 from hypercache.json_documents.selectors import Deadline, Match
-from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, encode_value
+from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, compact, encode_value
 from hypercache.resp.blobs import Blob, blob_changed, look_up_blob, memory_refusal, own_blob
 from hypercache.resp.replies import array, nil
 from hypercache.resp.table import Needs, command
@@ -26,6 +27,9 @@ NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exis
 
 SMALL_BYTES: Final = 1024
 """No size limit may be lower than this. Such a document is also replaced as a whole."""
+
+_ARGUMENT_FACTOR: Final = 4
+"""How much larger than the limit an argument may be, for its whitespace and escapes."""
 
 TYPE_NAMES: Final = {
     dict: "object",
@@ -78,31 +82,24 @@ def check_size(session: Session, size: int, size_before: int = 0) -> None:
         raise CommandError(f"OOM {reason}")
 
 
-def _common_length(limit: int, is_equal: Callable[[int, int], bool]) -> int:
-    """Return the length of the longest equal range from 0, by bisection. Each byte is compared about once."""
-    low, high = 0, limit
-    while low < high:
-        middle = (low + high + 1) // 2
-        if is_equal(low, middle):
-            low = middle
-        else:
-            high = middle - 1
-    return low
+def compact_argument(session: Session, argument: bytes) -> bytes:
+    """Like `compact`, but refuse a huge argument before decoding it, which would take many times its size in memory."""
+    if len(argument) > SMALL_BYTES:
+        maximum = session.settings.json.document_max
+        if len(argument) > _ARGUMENT_FACTOR * maximum:
+            raise CommandError(f"ERR the JSON text has {len(argument)} bytes, and json.document_max is {maximum}")
+    return compact(argument)
 
 
 def write_text(session: Session, key: bytes, blob: Blob | None, text: bytes, event: str, old: bytes | None = None) -> None:
-    """Store a document whose size has been checked. Only the range that differs from the ``old`` text is written."""
+    """Store a document whose size has been checked. Only what differs from the ``old`` text is written."""
     if blob is None:
         blob = Blob(TYPE_NAME)
     size = len(blob)
     if size <= SMALL_BYTES:
         blob.splice(0, size, text)
     else:
-        before, after = blob.read(0, size) if old is None else old, memoryview(text)
-        shorter, end = min(size, len(text)), len(text)
-        head = _common_length(shorter, lambda low, high: before.startswith(after[low:high], low))
-        tail = _common_length(shorter - head, lambda low, high: before.startswith(after[end - high : end - low], size - high))
-        blob.splice(head, size - head - tail, text[head : end - tail])
+        write_differences(blob, bytes(blob) if old is None else old, text)
     blob_changed(session, key, blob, event)
 
 
@@ -111,7 +108,7 @@ def read_text(session: Session, key: bytes) -> bytes | None:
     blob = look_up_blob(session, key, TYPE_NAME)
     if blob is None:
         return None
-    text = blob.read(0, len(blob))
+    text = bytes(blob)
     check_syntax(text)
     return text
 
@@ -145,7 +142,7 @@ class Edit:
         self._session = session
         self._key = key
         self._blob = own_blob(session, key, TYPE_NAME)
-        self._stored = b"" if self._blob is None else self._blob.read(0, len(self._blob))
+        self._stored = b"" if self._blob is None else bytes(self._blob)
         self.deadline = deadline or Deadline()
         self.text = self._stored  # empty if there is no document
         self.root = root_of(self.text)

@@ -140,7 +140,7 @@ class PathParser:
         return condition
 
     def _alternatives(self) -> Condition:
-        alternatives = []
+        alternatives: list[Condition] = []
         while not alternatives or self._take("||"):
             required = [self._condition()]
             while self._take("&&"):

@@ -7,11 +7,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.conditions import equal
-from hypercache.json_documents.documents import NO_KEY, ROOT, TYPE_NAMES, arity_error, json_command, no_path, read_text, root_of
+from hypercache.json_documents.documents import (
+    NO_KEY,
+    ROOT,
+    TYPE_NAMES,
+    arity_error,
+    compact_argument,
+    json_command,
+    no_path,
+    read_text,
+    root_of,
+)
 from hypercache.json_documents.formatting import ReplyBudget, json_array, value_reply, with_whitespace
 from hypercache.json_documents.paths import Path, compile_path
 from hypercache.json_documents.selectors import Match
-from hypercache.json_documents.text import TYPE_NAME, compact, decode_document, encode_value
+from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.blobs import look_up_blob
 from hypercache.resp.placement import in_their_places
@@ -22,13 +32,13 @@ if TYPE_CHECKING:
 
 _WHITESPACE_OPTIONS: Final = (b"INDENT", b"NEWLINE", b"SPACE")
 _WHITESPACE_BYTES_MAX: Final = 1024
-_ONLY_ROOT: Final = ([], [b"."], [b"$"])
+_ONLY_ROOT: Final[tuple[list[bytes], ...]] = ([], [b"."], [b"$"])
 _DEBUG_HELP: Final = (b"MEMORY <key> [path] - reports memory usage", b"HELP                - this message")
 
 
 def _unchecked_text(session: Session, key: bytes) -> bytes | None:
     blob = look_up_blob(session, key, TYPE_NAME)
-    return None if blob is None else blob.read(0, len(blob))
+    return None if blob is None else bytes(blob)
 
 
 def _text_for(session: Session, key: bytes, paths: list[Path]) -> bytes | None:
@@ -44,7 +54,7 @@ def _selected(text: bytes, path: Path, budget: ReplyBudget, *, is_legacy: bool) 
     return budget.spend(encode_value(matches[0].get())) if matches else None
 
 
-def _get_arguments(args: list[bytes]) -> tuple[list[Path], dict[bytes, bytes]]:
+def _get_arguments(args: list[bytes], budget: ReplyBudget) -> tuple[list[Path], dict[bytes, bytes]]:
     paths, whitespace, words = {}, {}, iter(args[2:])
     for word in words:
         option = word.upper()
@@ -55,6 +65,7 @@ def _get_arguments(args: list[bytes]) -> tuple[list[Path], dict[bytes, bytes]]:
                 raise CommandError(f"ERR {option.decode()} may have {_WHITESPACE_BYTES_MAX} bytes")
             whitespace[option] = value
         elif option != b"NOESCAPE":
+            budget.deadline.check()
             paths[word] = compile_path(word)
     return list(paths.values()) or [ROOT], whitespace
 
@@ -71,11 +82,12 @@ def json_get(session: Session, args: list[bytes]) -> bytes:
     if (rest := args[2:]) in _ONLY_ROOT:
         text = read_text(session, args[1])
         return nil(session.resp) if text is None else bulk(b"[%b]" % text if rest == [b"$"] else text)
-    paths, whitespace = _get_arguments(args)
+    budget = ReplyBudget(session)
+    paths, whitespace = _get_arguments(args, budget)
     text = _text_for(session, args[1], paths)
     if text is None:
         return nil(session.resp)
-    budget, is_legacy, members = ReplyBudget(session), all(each.is_legacy for each in paths), []
+    is_legacy, members = all(each.is_legacy for each in paths), []
     for path in paths:
         if (selected := _selected(text, path, budget, is_legacy=is_legacy)) is None:
             raise no_path(path)
@@ -170,7 +182,7 @@ def json_arrindex(session: Session, args: list[bytes]) -> bytes:
     """The range excludes ``stop``, and 0 stands for the end. As in Redis, 3 and 3.0 differ."""
     if len(args) > 6:
         raise arity_error(args)
-    wanted = decode_document(compact(args[3]))
+    wanted = decode_document(compact_argument(session, args[3]))
     start, stop = (*map(parse_int, args[4:]), 0, 0)[:2]
 
     def index_in(elements: list[Any]) -> bytes:

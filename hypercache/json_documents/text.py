@@ -78,7 +78,7 @@ def compact(argument: bytes) -> bytes:
         raise CommandError(f"ERR invalid JSON: {str(error).removeprefix('JSON is malformed: ')}") from None
     if len(text) > 2 * DEPTH_MAX:
         check_depth(text, 0)
-    if _LONG_INTEGER in (b"," + text).translate(_NUMBER_SHAPES):
+    if type(value) is int or _LONG_INTEGER in text.translate(_NUMBER_SHAPES):
         return encode_value(_within_64_bits(value))
     return text
 

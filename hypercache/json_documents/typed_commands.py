@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Raw
 
 from hypercache.errors import CommandError
-from hypercache.json_documents.documents import ROOT, Edit, arity_error, json_command, update_reply
+from hypercache.json_documents.documents import ROOT, Edit, arity_error, compact_argument, json_command, update_reply
 from hypercache.json_documents.formatting import number_reply
 from hypercache.json_documents.paths import compile_path
 from hypercache.json_documents.selectors import Match
-from hypercache.json_documents.text import INTEGERS, compact, decode_document, encode_value
+from hypercache.json_documents.text import INTEGERS, decode_document, encode_value
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.replies import array, bulk, integer, nil
 
@@ -34,7 +34,7 @@ def _power(base: float, exponent: float) -> Any:
 
 def _calculate(session: Session, args: list[bytes], operation: Callable[[Any, Any], Any], event: str) -> bytes:
     """Reply with the new values: as JSON text in RESP2, and as an array in RESP3. Two integers yield an integer."""
-    path, operand = compile_path(args[2]), decode_document(compact(args[3]))
+    path, operand = compile_path(args[2]), decode_document(compact_argument(session, args[3]))
     if type(operand) not in (int, float):
         raise CommandError("ERR bad input number")
 
@@ -97,7 +97,7 @@ def json_strappend(session: Session, args: list[bytes]) -> bytes:
     """Reply with the new lengths in bytes."""
     if len(args) > 4:
         raise arity_error(args)
-    path, text = compile_path(args[2]) if len(args) > 3 else ROOT, compact(args[-1])
+    path, text = compile_path(args[2]) if len(args) > 3 else ROOT, compact_argument(session, args[-1])
     suffix = decode_document(text)
     if type(suffix) is not str:
         raise CommandError("WRONGTYPE wrong type of value - expected a JSON string, in double quotes")
@@ -114,7 +114,10 @@ def json_strappend(session: Session, args: list[bytes]) -> bytes:
 
 def _insert(session: Session, args: list[bytes], index: int | None, values: list[bytes], event: str) -> bytes:
     """Insert values before an index, or append them. Reply with the new lengths."""
-    path, texts = compile_path(args[2]), list(map(compact, values))
+    path, edit, texts = compile_path(args[2]), Edit(session, args[1]), []
+    for value in values:
+        edit.deadline.check()
+        texts.append(compact_argument(session, value))
     inserted = list(map(Raw, texts))
 
     def change(match: Match, elements: list[Any]) -> int:
@@ -124,7 +127,6 @@ def _insert(session: Session, args: list[bytes], index: int | None, values: list
         elements[position:position] = inserted
         return len(elements)
 
-    edit = Edit(session, args[1])
     targets = edit.targets(path, (list,))
     edit.check_insertion(texts, [each[0].depth + 1 for each in targets if each])
     return update_reply(session, path, edit.apply(targets, change, event), integer)

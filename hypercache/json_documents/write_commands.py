@@ -9,9 +9,11 @@ from msgspec import Raw
 from hypercache.errors import CommandError
 from hypercache.json_documents.documents import (
     ROOT,
+    SMALL_BYTES,
     Edit,
     arity_error,
     check_size,
+    compact_argument,
     json_command,
     no_path,
     outermost,
@@ -20,7 +22,7 @@ from hypercache.json_documents.documents import (
 )
 from hypercache.json_documents.paths import Path, compile_path
 from hypercache.json_documents.selectors import Deadline, Match
-from hypercache.json_documents.text import TYPE_NAME, compact, decode_document, encode_value
+from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
 from hypercache.resp.blobs import blob_changed, own_blob
 from hypercache.resp.placement import all_ok
 from hypercache.resp.replies import OK, integer, nil
@@ -110,12 +112,13 @@ def _set(edit: Edit, path: Path, text: bytes, condition: bytes = b"") -> bool:
 )
 def json_set(session: Session, args: list[bytes]) -> bytes:
     """Replace all matches, or add a member to an object. Reply nil if the condition fails or the parent is missing."""
-    key, path, text, condition = args[1], compile_path(args[2]), compact(args[3]), b""
+    key, path, text, condition = args[1], compile_path(args[2]), compact_argument(session, args[3]), b""
     if len(args) > 4:
         condition, text = _set_options(args[4:], text)
     if path.is_root and not condition:
         blob = own_blob(session, key, TYPE_NAME)
-        check_size(session, len(text), 0 if blob is None else len(blob))
+        if len(text) > SMALL_BYTES:
+            check_size(session, len(text), 0 if blob is None else len(blob))
         write_text(session, key, blob, text, "json.set")
         return OK
     edit = Edit(session, key)
@@ -147,7 +150,7 @@ def json_mset(session: Session, args: list[bytes]) -> bytes:
         path = compile_path(path_text)
         if key not in edits:
             edits[key] = Edit(session, key, deadline)
-        if not _set(edits[key], path, compact(value)):
+        if not _set(edits[key], path, compact_argument(session, value)):
             raise no_path(path)
     for edit in edits.values():
         edit.save("json.mset")
@@ -174,7 +177,7 @@ def _merge(target: Match, patch: Any, deadline: Deadline) -> None:
 @json_command("json.merge", 4, "write denyoom", "Merges a value into the values at a path.", "&key path value", since="2.6.0")
 def json_merge(session: Session, args: list[bytes]) -> bytes:
     """As in Redis, a value that has nothing to be merged into is added as it is, including its nulls."""
-    path, text, edit = compile_path(args[2]), compact(args[3]), Edit(session, args[1])
+    path, text, edit = compile_path(args[2]), compact_argument(session, args[3]), Edit(session, args[1])
     if matches := _find_writable(edit, path):
         edit.check_insertion([text], [each.depth for each in matches])
         patch = decode_document(text)

@@ -165,6 +165,9 @@ def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], 
 
     def run(session: Session, args: list[bytes]) -> object:
         reply = call(session, args)
+        # The common case, without the cost of `check`.
+        if type(reply) is bytes and reply.endswith(b"\r\n") and reply[0] in TYPE_BYTES:
+            return reply
         if reply is None and session.later is not None:
             return None
         # An empty reply is for a command that has pushed its reply, or closes the connection.

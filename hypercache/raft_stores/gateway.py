@@ -28,7 +28,6 @@ from hypercache.raft_stores.read_sets import log_mark, written_by
 from hypercache.raft_stores.reservations import Reservation, Reservations
 from hypercache.values import BLOB
 from hypercache.values.rdb import module_code
-from hypercache.values.rdb_modules import foreign_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -262,7 +261,7 @@ class _StoreLog:
 
 def _restores_blob(entry: Command, request: list[bytes]) -> bool:
     """Return True for the RESTORE of a blob that is within its own limit. A backup may contain one."""
-    is_blob = entry.name == "restore" and (module_code(request[3]) == BLOB.code or bool(foreign_type(request[3])))
+    is_blob = entry.name == "restore" and module_code(request[3]) == BLOB.code
     return is_blob and request_size(request) <= RAFT_BLOB_MAX_BYTES + RAFT_APPEND_MAX_BYTES
 
 

@@ -22,7 +22,10 @@ PATCH: Final = b"hypercache.patch"
 
 def look_up_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
     """Return a blob for reading, or None if the key is missing. Raises CommandError if the key has another type."""
-    return _of_type(look_up(session, key, Blob), type_name)
+    blob = look_up(session, key, Blob)
+    if blob is not None and blob.type_name != type_name:
+        raise CommandError(WRONG_TYPE)
+    return blob
 
 
 def own_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
@@ -31,13 +34,21 @@ def own_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
     Raises:
         CommandError: the key has another type, or a member of the cluster is too old for blobs.
     """
-    _require_support(session)
-    return _of_type(own(session, key, Blob), type_name)
+    if session.server.unsupported:
+        _require_support(session)
+    blob = own(session, key, Blob)
+    if blob is not None and blob.type_name != type_name:
+        raise CommandError(WRONG_TYPE)
+    return blob
 
 
 def blob_changed(session: Session, key: bytes, blob: Blob, event: str = "") -> None:
     """Store a new or modified blob and keep the key's TTL. ``event`` is a keyspace event of class ``d``; empty for none."""
-    _require_support(session)
+    if session.server.unsupported:
+        _require_support(session)
+    if blob.skip_complete_patch():
+        changed(session, key, blob, "d", event, None)
+        return
     has_base = blob.is_new or session.store.peek(key) is blob  # type: ignore[comparison-overlap]
     patch = blob.take_patch(with_splices="SPLICES" not in session.server.unsupported)
     changed(session, key, blob, "d", event, (PATCH, key, blob.type_name.encode(), patch) if has_base else None)
@@ -58,12 +69,6 @@ def memory_refusal(session: Session, size: int, size_before: int = 0) -> str:
             if size + in_use > owner.maxmemory:
                 return f"{size} bytes are needed, and {name} leaves {max(0, owner.maxmemory - in_use)}"
     return ""
-
-
-def _of_type(blob: Blob | None, type_name: str) -> Blob | None:
-    if blob is not None and blob.type_name != type_name:
-        raise CommandError(WRONG_TYPE)
-    return blob
 
 
 def _require_support(session: Session) -> None:

@@ -49,10 +49,14 @@ class Blob:
         self._splices: tuple[tuple[int, int, bytes], ...] = ()
         self._kept = 0
         self._written: dict[int, int] = {}
-        self.resize(size)
+        if size:
+            self.resize(size)
 
     def __len__(self) -> int:
         return self._size
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self._pages)
 
     def __getitem__(self, offset: int) -> int:
         """Return one byte."""
@@ -104,25 +108,24 @@ class Blob:
         if not 0 <= offset <= offset + length <= size:
             raise IndexError("the range is outside of the blob")
         if length == size:
-            self._set_pages(0, bytes(data))
-            self._splices, self._kept, self._written = (), 0, {0: len(data)}
+            self._size = size = len(data)
+            self._pages = [data] if 0 < size <= _PAGE_BYTES and type(data) is bytes else _paged(bytes(data), 0)
+            self._splices, self._kept, self._written = (), 0, {0: size}
             return
         if length == len(data):
             self.write(offset, data)
             return
         start, end = offset & ~_WITHIN_PAGE, offset + length
         is_unmodified = self._kept == size and not self._written
-        self._set_pages(start, b"".join((self.read(start, offset - start), data, self.read(end, size - end))))
+        self._pages[start >> _PAGE_BITS :] = _paged(
+            b"".join((self.read(start, offset - start), data, self.read(end, size - end))), 0
+        )
+        self._size += len(data) - length
         if is_unmodified and end < size:
             self._splices += ((offset, length, bytes(data)),)
             self._kept = self._size
         else:
             self._rewrite_from(offset)
-
-    def _set_pages(self, start: int, data: bytes) -> None:
-        """Replace everything from the start of a page on."""
-        self._pages[start >> _PAGE_BITS :] = _paged(data, 0)
-        self._size = start + len(data)
 
     def _rewrite_from(self, offset: int) -> None:
         """Put all bytes from an offset on into the next patch."""
@@ -140,9 +143,17 @@ class Blob:
         """Whether the next patch describes the complete blob."""
         return not self._kept
 
+    def skip_complete_patch(self) -> bool:
+        """If the next patch would contain every byte, and so be no shorter than the blob, discard it and return True."""
+        if self._kept or self._written.get(0) != self._size:
+            return False
+        self._splices, self._kept, self._written = (), self._size, {}
+        return True
+
     def take_patch(self, *, with_splices: bool = True) -> bytes:
         """Return the changes since the last patch, or since the blob was created, copied or decoded."""
-        size, parts = self._size, list[bytes]()
+        size = self._size
+        parts: list[bytes] = []
         if self._splices:
             if not with_splices:
                 self._rewrite_from(min(size, *(offset for offset, _, _ in self._splices)))
@@ -199,8 +210,6 @@ def _size_after(size: int, splices: list[tuple[int, int, bytes]]) -> int:
 
 
 def _paged(data: bytes, start: int) -> list[bytes]:
-    if 0 < len(data) - start <= _PAGE_BYTES:
-        return [data[start:]]
     return [data[pos : pos + _PAGE_BYTES] for pos in range(start, len(data), _PAGE_BYTES)]
 
 

@@ -95,6 +95,8 @@ SESSIONS = {
         NUMINCRBY k $..a true => -ERR bad input number
         NUMMULTBY k $..a 6e307 => -ERR result is not a number
         GET k $..a => ~["b",2.0,3.5,"c"]
+        SET k $ -9223372036854775809 => +OK
+        GET k => ~-9.223372036854776e18
         SET k $ 3 => +OK
         NUMPOWBY k . 40 => ~12157665459056928801 => *1|,12157665459056928801
         NUMPOWBY k . 99999999999 => -ERR numeric overflow

@@ -54,6 +54,13 @@ def test_document_may_not_grow_beyond_the_setting(words: str) -> None:
     assert client.call("JSON.DEL", "k", "$[0]") == 1
 
 
+def test_huge_argument_is_refused_before_it_is_decoded() -> None:
+    client = JSONClient()
+    client.server.config.settings = Settings(json=JSONSettings(2000))
+    assert client.call("JSON.SET", "k", "$", "1".ljust(8000)) == b"OK"
+    assert "has 8001 bytes" in str(client.call("JSON.SET", "k", "$", "1".ljust(8001)))
+
+
 def test_document_may_not_exceed_maxmemory() -> None:
     client = JSONClient()
     client.keyspace.maxmemory = 100_000

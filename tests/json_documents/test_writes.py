@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
+from hypercache.json_documents.differences import write_differences
 from hypercache.values import encoded
+from hypercache.values.blobs import Blob, patched
 from tests.changes.pipes import replay
 from tests.json_documents.clients import JSONClient
 from tests.resp.exchange import request
@@ -101,12 +103,36 @@ def test_random_writes_match_a_model_on_the_primary_and_a_replica(seed: int, has
 
 
 @pytest.mark.parametrize(
-    "words", ['SET k $.items[3].name "longer"', "DEL k $.items[0]", 'MERGE k $ {"head":{"b":2}}', "ARRINSERT k $.items 1 1"]
+    "words",
+    [
+        'SET k $.items[3].name "longer"',
+        "DEL k $.items[0]",
+        "ARRINSERT k $.items 1 1",
+        'MERGE k $ {"head":{"b":2},"last":2}',
+        'MERGE k $ {"head":null,"new":[1,2,3]}',
+        "NUMINCRBY k $.items[9,500,999,5000,8999].id 1",
+    ],
 )
 def test_write_to_a_large_document_is_a_small_patch(words: str) -> None:
-    client = JSONClient(compact({"head": {}, "items": [{"id": i, "name": "x" * 100} for i in range(9000)]}))
+    client = JSONClient(compact({"head": {}, "items": [{"id": i, "name": "x" * 100} for i in range(9000)], "last": 1}))
     store = client.session.store
     store.dirty, stamp = {}, store.stamp
     client.call(*f"JSON.{words}".split())
     (command,) = store.operation_log.since(b"k", stamp, store.stamp)
-    assert sum(map(len, command)) < 100
+    assert sum(map(len, command)) < 200
+
+
+@pytest.mark.parametrize("alphabet", [b"x", b"xy", bytes(range(256))], ids=len)
+def test_any_scattered_changes_are_written_and_patched(alphabet: bytes) -> None:
+    rng = random.Random(1)
+    old = bytes(rng.choices(alphabet, k=20_000))
+    for _ in range(100):
+        new, blob = bytearray(old), Blob("test")
+        for _ in range(rng.choice((0, 1, 2, 5, 40))):
+            offset = rng.choice((0, len(new), *rng.choices(range(len(new)), k=5)))
+            new[offset : offset + rng.choice((0, 2, 300))] = rng.randbytes(rng.choice((0, 2, 300)))
+        blob.splice(0, 0, old)
+        replica = patched(None, "test", blob.take_patch())
+        write_differences(blob, old, bytes(new))
+        replica = patched(replica, "test", blob.take_patch(with_splices=rng.random() < 0.7))
+        assert blob.read(0, len(blob)) == replica.read(0, len(replica)) == new

@@ -36,6 +36,8 @@ def test_patches_reproduce_random_changes_and_copies_stay_unchanged(seed: int) -
             blob.write(offset, data)
             model[offset : offset + len(data)] = data
             assert (blob.read(offset, len(data)), blob[offset]) == (data, data[0])
+        if blob.skip_complete_patch():
+            replica = blob.copy()
         with_splices = rng.random() < 0.7
         patch = blob.take_patch(with_splices=with_splices)
         assert with_splices or not patch.startswith(SPLICE)
