@@ -72,9 +72,9 @@ REDIS_PY_SOURCE: Final = WORK / REDIS_PY.replace("==", "-")
 REDIS_PY_PYTHON: Final = WORK / "redis-py" / "bin" / "python"
 REDIS_PY_FILES: Final = (
     *("cache", "client", "command_parser", "commands", "connect", "connection", "connection_pool", "encoding", "function", "lock"),
-    *("monitor", "multiprocessing", "pipeline", "pubsub", "scripting"),
+    *("json", "monitor", "multiprocessing", "pipeline", "pubsub", "scripting"),
 )
-NOT_OURS: Final = ("onlycluster", "redismod", "ssl", "replica", "cp_integration", "experimental", "multidb_integration")
+NOT_OURS: Final = ("onlycluster", "ssl", "replica", "cp_integration", "experimental", "multidb_integration")
 ONE_SERVER: Final = """
 import errno
 import os
@@ -106,11 +106,15 @@ def pytest_configure(config):
     from tests import conftest
     ask = conftest._get_info
     conftest._get_info = lambda url: {**ask(url), "cluster_enabled": 0}
+
+
+def pytest_collection_modifyitems(items):
+    items[:] = [each for each in items if each.path.name == "test_json.py" or not each.get_closest_marker("redismod")]
 """
 """A plug-in for redis-py's tests.
 
 Some would connect to ports and hosts that they take for granted: they reach the one server, and what they listen at themselves.
-A node says that it is one of a cluster, and is to be tried as any other client sees it.
+A node says that it is one of a cluster, and is to be tried as any other client sees it. Of the modules, only JSON is tested.
 """
 
 TAGS: Final = "-slow -ipv6 -replybufsize -needs:repl"
@@ -353,7 +357,8 @@ def run_redis_py(folder: Path, wanted: Sequence[str], known: Collection[str]) ->
         ours = _redis_py_failures(folder, node, protocol, wanted or redis_py_files())
         unknown = {name: text for name, text in ours.items() if name not in known}
         # Whole files, because some tests depend on what earlier ones leave behind.
-        files = sorted({name.partition("::")[0] for name in unknown})
+        # redis-server has no JSON module, so every failure of those tests counts.
+        files = sorted({file for name in unknown if not (file := name.partition("::")[0]).endswith("/test_json.py")})
         theirs = _redis_py_failures(folder, redis_server, protocol, files) if files else {}
         failures |= {f"{name} (RESP{protocol})": text for name, text in unknown.items() if name not in theirs}
     return failures
@@ -361,7 +366,7 @@ def run_redis_py(folder: Path, wanted: Sequence[str], known: Collection[str]) ->
 
 def _redis_py_failures(folder: Path, start: Callable[[int], list[str]], protocol: str, files: Sequence[str]) -> dict[str, str]:
     port = free_port()
-    urls = ("--redis-url", f"redis://127.0.0.1:{port}/0", "--redis-mod-url", "redis://127.0.0.1:1")
+    urls = ("--redis-url", f"redis://127.0.0.1:{port}/0", "--redis-mod-url", f"redis://127.0.0.1:{port}/0")
     marks = " and ".join(f"not {mark}" for mark in NOT_OURS)
     options = ("-q", "--tb=short", "-rfE", "-p", "one_server", "--timeout=60", "--protocol", protocol, "-m", marks)
     # These would ask a cluster at a port of their own choice.

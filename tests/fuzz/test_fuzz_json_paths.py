@@ -12,7 +12,7 @@ import pytest
 from tests.fuzz.json_paths import TOKENS
 from tests.plugins.conftest import ROOT
 
-SECONDS = 10
+SECONDS = 20
 LONG_SECONDS = 300
 
 pytestmark = pytest.mark.ecosystem

@@ -11,6 +11,7 @@ from hypercache.errors import BackendUnavailableError
 from hypercache.limits import STORAGE_LONG_MIN_SECONDS
 from hypercache.raft_stores.applier import Applier
 from hypercache.values import decoded, encoded
+from tests.json_documents.clients import JSONClient
 from tests.storage_tier.nodes import COMMANDS, NOW_MS, Node, StorageNode, ThreadlessReactor
 from tests.storage_tier.write_behind.test_service import reactor, start, wait_for
 
@@ -90,6 +91,29 @@ def test_frequently_changed_large_list_is_written_at_intervals(start: Callable[.
     # Nothing remains in the queue.
     reactor.settle(node.queue._thread)
     assert not node.queue._file.find(range(node.queue._index.number + 1))
+
+
+def test_insertions_into_a_json_document_are_queued_as_deltas(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage, client = StorageNode(reactor), JSONClient()
+    node = start(storage)
+    client.session.store = node.store
+
+    def write(*request: str) -> None:
+        arguments = [each.encode() for each in request]
+        client.server.table.find(arguments[0]).function(client.session, arguments)
+        told = node.held("set", b"doc")
+        node.until(lambda: told)
+        reactor.turn(0.005)
+
+    write("JSON.SET", "doc", "$", '[[],"%s"]' % ("x" * 100_000))
+    added = []
+    change = node.queue._file.change
+    node.queue._file.change = lambda new, dropped: (added.extend(new), change(new, dropped))  # type: ignore[method-assign,func-returns-value]
+    for _ in range(50):
+        write("JSON.ARRAPPEND", "doc", "$[0]", "1")
+    assert sum(len(queued.record.value or b"") < 200 for queued in added) >= 40
+    node.level()
+    assert kept_by(storage, b"doc") == held_by(node, b"doc")
 
 
 def test_rarely_changed_value_is_delivered_immediately(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:

@@ -1,0 +1,83 @@
+"""Documents move from and to Redis' formats: import, export and compare."""
+
+from __future__ import annotations
+
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.core.dumps import crc64
+from hypercache.plugins.bundled_json import converter
+from hypercache.transfer.fingerprints import read_fingerprint
+from hypercache.transfer.rdb_file import RDB_HEADER, Key, RdbReader, RdbWriter
+from hypercache.values import rdb
+from hypercache.values.rdb_modules import Converters, encode_module_value
+from tests.conftest import program
+from tests.transfer.data import FAR, connect, hypercache
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+TEXT = b'["aaaaaaaaaaaa"]'
+
+# The type, the id of ReJSON-RL with encoding 3, and the tag of a string.
+HEAD = bytes.fromhex("07 81 45e25238df912c03 05")
+PLAIN = HEAD + b"\x10" + TEXT + b"\0"
+# Redis compresses long strings with LZF, and stores digits as an integer.
+COMPRESSED = HEAD + b'\xc3\x0a\x10\x02["a\xe0\x02\x00\x01"]\0'
+NUMBER = HEAD + b"\xc0\x2a\0"
+
+
+def module_data(*items: int | bytes) -> bytes:
+    """Return data of the search module that belongs to no key."""
+    return b"\xf7" + b"".join(encode_module_value("ft_index0", 24, [1, *items])[1:])
+
+
+def test_payloads_that_differ_only_in_their_encoding_compare_equal() -> None:
+    def digest(value: bytes) -> int:
+        reader = read_fingerprint(b"k", Converters([converter]))
+        next(reader), reader.send(b"ReJSON-RL"), reader.send(-1)
+        with pytest.raises(StopIteration) as end:
+            reader.send(rdb.with_footer([value], crc64))
+        return end.value.value.digest
+
+    assert digest(PLAIN) == digest(COMPRESSED) != digest(NUMBER)
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_documents_are_imported_and_exported_and_the_rest_is_listed(node, tmp_path: Path) -> None:
+    values = {
+        b"compressed": COMPRESSED,
+        b"number": NUMBER,
+        b"old": b"".join(encode_module_value("ReJSON-RL", 2, [b"{ }", 1, b"index", b"field"])),
+        b"binary": b"".join(encode_module_value("ReJSON-RL", 4, [b"\1"])),
+        b"invalid": b"".join(encode_module_value("ReJSON-RL", 3, [b"{"])),
+        b"series": b"".join(encode_module_value("TSDB-TYPE", 7, [1.5])),
+    }
+    with (tmp_path / "in.rdb").open("wb") as file:
+        writer = RdbWriter(file, RDB_HEADER)
+        writer.write(module_data(1, b"products\0", 7, b"title\0") + module_data(0))
+        writer.database(0)
+        for name, value in values.items():
+            writer.write(rdb.file_entry(name, FAR, [value[:1], value[1:]]))
+        writer.finish()
+    port, run = node.resp_port, connect(node.resp_port).execute_command
+
+    result = hypercache(port, "import", tmp_path / "in.rdb", status=3)
+    reasons = {name: each["reason"] for each in result["omitted"] for name in each["examples"]}
+    assert (result["keys"], sorted(reasons)) == (3, ["binary", "invalid", "products", "series"])
+    assert "encoding 4 is not supported" in reasons["binary"]
+    assert "run FT.CREATE" in reasons["products"]
+    assert reasons["series"] == "the module type TSDB-TYPE is not supported"
+    assert run("JSON.MGET", "compressed", "number", "old", ".") == [TEXT, b"42", b"{}"]
+
+    assert hypercache(port, "export", tmp_path / "out.rdb")["keys"] == 3
+    with (tmp_path / "out.rdb").open("rb") as file:
+        keys = {each.name: each for each in RdbReader(file.read, "", reads_modules=True).entries() if isinstance(each, Key)}
+    assert (keys[b"compressed"].value, keys[b"compressed"].deadline) == (PLAIN, FAR)
+    subprocess.run([program("redis-check-rdb", "redis-tools"), tmp_path / "out.rdb"], check=True, capture_output=True)
+    hypercache(port, "import", tmp_path / "out.rdb", "--merge")
+    assert run("JSON.MGET", "compressed", "number", "old", ".") == [TEXT, b"42", b"{}"]
+    run("FLUSHALL")
