@@ -31,6 +31,7 @@ NAMES = (
     "transfer",
     "tags",
     "search",
+    "json",
     "caching",
     "cluster",
     "cluster_clients",
@@ -39,6 +40,9 @@ NAMES = (
     "workers",
     "client",
 )
+
+# The programs in this folder that run as scripts would import a json.py instead of the standard library's.
+_MODULES = {"json": "json_documents"}
 
 
 @click.command()
@@ -97,7 +101,7 @@ def main(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
     rows: list[Row | Measurement] = []
     for name in chosen or NAMES:
-        module = importlib.import_module(f"benchmarks.{name}")
+        module = importlib.import_module(f"benchmarks.{_MODULES.get(name, name)}")
         rows += module.run(rounds or (1 if quick else getattr(module, "ROUNDS_COUNT", 5)), quick, **options.get(name, {}))
     if figures := [row for row in rows if isinstance(row, Measurement)]:
         print_figures(figures, markdown)

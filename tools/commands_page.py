@@ -59,8 +59,8 @@ DIFFERENCES = {
     "hsetex": "also has Valkey's NX and XX, which concern the key",
     "latency|latest": "reports command and expiry events",
     "migrate": "finds its keys on any node, and resends a key that changes during the transfer",
-    "module|list": "is empty and MODULE LOAD is refused; use [plug-ins](../guide/plugins.md) instead. "
-    "`BF.*` and `CF.*` are [bundled](../guide/filters.md)",
+    "module|list": "has the modules that [plug-ins](../guide/plugins.md) declare, and MODULE LOAD is refused. "
+    "[`BF.*`, `CF.*`](../guide/filters.md) and [`JSON.*`](../guide/json.md) are bundled",
     "monitor": "shows the commands of this node's clients",
     "msetex": "needs one slot if it has NX or XX",
     "object|encoding": "names the encoding that Redis would choose for a new value with the same content",
