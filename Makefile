@@ -199,15 +199,15 @@ kubernetes: $(VENV)/bin/python
 manifest: kubernetes
 	$(BIN)/python tools/kubernetes_manifest.py
 
-# Frameworks that use Redis (tests/frameworks). They get their own environment, to keep their dependencies separate.
+# Frameworks that use Redis (tests/frameworks). They get their own environments, because they need different versions of redis-py and RedisVL.
 FRAMEWORKS := $(VENV)/frameworks
 DEBIAN_FRAMEWORKS := haproxy php-cli php-illuminate-cache php-illuminate-config php-illuminate-events php-illuminate-queue
 DEBIAN_FRAMEWORKS += php-illuminate-redis php-predis php-redis ruby-sidekiq
 frameworks: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_FRAMEWORKS) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_FRAMEWORKS) || true
-	@test $(FRAMEWORKS)/.installed -nt locks/frameworks.txt || { \
-		rm -f $(FRAMEWORKS)/.installed && $(PYTHON) -m venv $(FRAMEWORKS) \
-		&& $(FRAMEWORKS)/bin/python $(PIP) -r locks/frameworks.txt && touch $(FRAMEWORKS)/.installed; } || true
+	@$(call pip_install,locks/frameworks.txt,$(FRAMEWORKS))
+	@$(call pip_install,locks/frameworks-search.txt,$(FRAMEWORKS)/search)
+	@$(call pip_install,locks/frameworks-litellm.txt,$(FRAMEWORKS)/litellm)
 	@$(call npm_install,tests/frameworks,$(FRAMEWORKS)/node)
 
 # Chromium and the tools that drive it, for the dashboard's test.
@@ -220,6 +220,10 @@ DEBIAN_ARM64 := qemu-user-static gcc-aarch64-linux-gnu libc6-dev-arm64-cross
 arm64: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_ARM64) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_ARM64) || true
 	@test $(VENV)/arm64/.installed -nt locks/dev.txt || ./tools/arm64-root $(VENV)/arm64 || true
+
+# Installs the packages of a lock file into a virtual environment.
+pip_install = test $2/.installed -nt $1 || { \
+	rm -f $2/.installed && $(PYTHON) -m venv $2 && $2/bin/python $(PIP) -r $1 && touch $2/.installed; } || true
 
 # Installs the locked packages of the first folder into the second.
 npm_install = test $2/.installed -nt $1/package-lock.json || { \

@@ -15,7 +15,16 @@ import redis
 
 from tests.certificates import TestAuthority
 from tests.conftest import NodeProcess, ProxyProcess, program
-from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js, needs_python
+from tests.frameworks.installed import (
+    HERE,
+    PACKAGES,
+    PYTHON,
+    SEARCH_CASES,
+    needs_node_js,
+    needs_python,
+    needs_search_libraries,
+    search_command,
+)
 
 PYTHON_CASES = [
     each.name
@@ -112,6 +121,7 @@ def run(server, directory, *command, name="", **environment):
         cwd=directory,
         env={**os.environ, **server.environment, **environment},
         timeout=240,
+        stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         check=False,
@@ -123,6 +133,12 @@ def run(server, directory, *command, name="", **environment):
 @pytest.mark.parametrize("name", PYTHON_CASES)
 def test_a_framework_of_python_works(server, name, tmp_path):
     run(server, tmp_path, PYTHON, HERE / "cases.py", name=name)
+
+
+@needs_search_libraries
+@pytest.mark.parametrize(("environment", "name"), [(each, name) for each, names in SEARCH_CASES.items() for name in names])
+def test_a_library_for_json_and_search_works(server, environment, name, tmp_path):
+    run(server, tmp_path, *search_command(environment), name=name)
 
 
 @needs_python
