@@ -173,12 +173,13 @@ class AsyncCommand:
         function: Callable[[], Any] = begin
         previous = None  # the fingerprint at the start of the previous round
         while isinstance(shares := (yield from self._run(session, function)), Shares):
+            if function is not begin:
+                yield
             began, replies = yield from _query(session, shares)
             if shares.same_assignment and previous not in (None, _fingerprint(session)):
                 function, previous = begin, None
             else:
                 function, previous = partial(shares.join, replies), began
-            yield
         return self._check(shares)
 
 

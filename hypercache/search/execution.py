@@ -149,7 +149,9 @@ class Search:
             candidates = condition.candidates(self._index)
         else:
             candidates = vectors.keys_near(nearest.distance.target, lambda: farthest)
-        for documents in snapshot.read(candidates, batch_size(self._query)):
+        for number, documents in enumerate(snapshot.read(candidates, batch_size(self._query))):
+            if number or not documents:
+                yield
             near = [each for each in nearest.distance.measure(condition.select(documents)) if each[0] <= farthest]
             if self._sort_distance is nearest.distance:
                 values: Sequence[SortValue] = [distance for distance, _ in near]
@@ -159,7 +161,6 @@ class Search:
             if len(hits) > nearest.count + nearest.count // 4:
                 hits = sorted(hits, key=_DISTANCE_AND_KEY)[: nearest.count]
                 farthest = hits[-1][2]
-            yield
         return Matches(len(hits), hits, nearest.count)
 
     def _sort_values(self, documents: list[Document]) -> Sequence[SortValue]:

@@ -24,7 +24,7 @@ STEP_KEYS_COUNT: Final = 256
 STEP_COMPARISONS_COUNT: Final = 4096
 STEP_READ_BYTES: Final = 128 * 1024
 # The size of a block of vectors, and of what a search scans in one step.
-VECTOR_BLOCK_MAX_BYTES: Final = 32 * 1024 * 1024
+VECTOR_BLOCK_MAX_BYTES: Final = 64 * 1024 * 1024
 VECTOR_BLOCK_MAX_COUNT: Final = 16_384
 # The part of a client's argument that an error repeats.
 QUOTED_MAX_BYTES: Final = 64

@@ -305,8 +305,8 @@ def test_transactions_and_scripts_see_their_own_writes() -> None:
 def test_timeout(shared: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     readings = iter(range(1000))
     monkeypatch.setattr(shard_queries, "monotonic", lambda: next(readings) / 100)
-    assert "Timeout limit was reached" in str(keys(shared, "*=>[KNN 1 @v $v]", *PARAMETERS, "TIMEOUT", 5))
-    assert keys(shared, "*=>[KNN 1 @v $v]", *PARAMETERS, "TIMEOUT", 0) == "b"
+    assert "Timeout limit was reached" in str(keys(shared, "*", "TIMEOUT", 5))
+    assert keys(shared, "*", "TIMEOUT", 0) == "a b c d"
 
 
 def test_search_waits_for_a_scan_and_info_reports_its_progress(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
