@@ -94,7 +94,8 @@ class IScatterGatherCommand(IAsyncCommand):
         The primaries run its `hypercache.resp.shares.share_query`, so that each slot is answered exactly once. Its ``join`` gets
         all replies, and returns the reply or the next ``Shares``. If one primary fails, the client gets that error.
 
-        This function and ``join`` may be generators, as for `IAsyncCommand`. With ``same_assignment``, both run again if slots move.
+        This function and ``join`` may be generators, as for `IAsyncCommand`. With ``same_assignment``, both run again if slots
+        move.
         """
 
 
@@ -402,6 +403,31 @@ class IKeyObserver(Interface):
 
     def reset():
         """Forget all keys. `keys_changed` then receives every existing key again, in steps."""
+
+
+class IClusterMetadata(Interface):
+    """Small named entries that all cache nodes share (`hypercache.store_plugins.StoreView.metadata`).
+
+    They survive restarts and are in backups. Dropping the store deletes them. So does a flush, unless the plug-in's factory has
+    ``metadata_survives_flush = True``.
+    """
+
+    entries = Attribute("Mapping[bytes, bytes]: a read-only snapshot of this node's entries, sorted by name.")
+
+    def compare_and_set(name, expected, value):  # noqa: N805
+        """Change an entry if it has the expected value.
+
+        Args:
+            name: the entry's name, as bytes like the values.
+            expected: the current value, or None if the entry must not exist.
+            value: the new value, or None to delete the entry.
+
+        Returns:
+            A Deferred of True once every serving node has called `IMetadataObserver.metadata_changed`, or of
+            False if the entry differs; `entries` is then up to date. It fails with CommandError without a majority, past a limit,
+            and, except in a deletion, while a cache node lacks the plug-in. After the error ``UNKNOWN`` or a cancellation, the
+            change may still happen.
+        """
 
 
 class IMetadataObserver(Interface):

@@ -96,7 +96,7 @@ class ClusterMetadata:
                 _log.warn("the cluster has metadata of plug-in {plugin}, which this node lacks; install it", plugin=plugin)
 
     def compare_and_set(self, store: str, plugin: str, name: bytes, expected: bytes | None, value: bytes | None) -> Deferred[bool]:
-        """Change an entry if it has the expected value (`hypercache.store_plugins.IClusterMetadata`)."""
+        """Change an entry if it has the expected value (`hypercache.interfaces.IClusterMetadata`)."""
         command = ChangeMetadata(store, plugin, name, expected, value, self._plugins.get(plugin, False))
         if error := size_error(command):
             return fail(CommandError(f"ERR {error}"))

@@ -1,4 +1,4 @@
-"""The public functions for asynchronous and scatter/gather commands of plug-ins (docs/guide/plugins.md).
+"""The public functions for asynchronous and scatter/gather commands of plug-ins (docs/guide/index-plugin.md).
 
 `hypercache.plugin_loader.async_commands` runs these commands.
 """

@@ -5,8 +5,7 @@ observer. `host` attaches the plug-ins to the stores and runs the deliveries bet
 """
 
 from hypercache.store_plugins.host import state_of
-from hypercache.store_plugins.metadata import IClusterMetadata
 from hypercache.store_plugins.subscription import Subscription
 from hypercache.store_plugins.view import StoreView
 
-__all__ = ["IClusterMetadata", "StoreView", "Subscription", "state_of"]
+__all__ = ["StoreView", "Subscription", "state_of"]

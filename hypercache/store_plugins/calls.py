@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
 from twisted.logger import Logger
@@ -25,14 +26,18 @@ class PluginCalls:
         self._timed = timed
         self._log = LogLimiter(_log, clock, f"failures of the plug-in {name}")
 
-    def attempt(self, target: Any, method: str, *arguments: Any) -> tuple[bool, Any]:
-        """Return True and the method's result, or log its exception and return False and None."""
+    def attempt(self, method: str, function: Callable[..., Any], *arguments: Any) -> tuple[bool, Any]:
+        """Return True and the function's result, or log its exception under the name ``method`` and return False and None."""
         try:
-            return True, self._timed(getattr(target, method), *arguments)
+            return True, self._timed(function, *arguments)
         except (Exception, SystemExit):  # noqa: BLE001 - a plug-in may raise anything
             failure = Failure()  # type: ignore[no-untyped-call]
             self._log.error("{method} of the plug-in {name} failed", method=method, name=self.name, log_failure=failure)
             return False, None
+
+    def attempt_method(self, target: Any, method: str, *arguments: Any) -> tuple[bool, Any]:
+        """Like `attempt`, for a method that may be missing."""
+        return self.attempt(method, methodcaller(method, *arguments), target)
 
     def complain(self, problem: str) -> None:
         """Log a mistake of the plug-in."""

@@ -143,7 +143,7 @@ class StorePlugins:
             attachment = attached.plugins[name] = _Attachment(
                 calls, StoreView(feed, calls, MetadataView(self._metadata, store.name, name))
             )
-            succeeded, attachment.state = calls.attempt(factory, "attach", attachment.view)
+            succeeded, attachment.state = calls.attempt_method(factory, "attach", attachment.view)
             if not succeeded:
                 attachment.has_failed = True
                 for subscription in set(feed.subscriptions) - set(before):
@@ -206,7 +206,7 @@ class StorePlugins:
 
 def _report_metadata(attachment: _Attachment) -> None:
     if IMetadataObserver.providedBy(attachment.state):
-        attachment.calls.attempt(attachment.state, "metadata_changed", attachment.view.metadata.entries)
+        attachment.calls.attempt_method(attachment.state, "metadata_changed", attachment.view.metadata.entries)
 
 
 def _account(attached: _AttachedStore) -> None:
@@ -214,7 +214,7 @@ def _account(attached: _AttachedStore) -> None:
     feed = attached.feed
     for each in attached.plugins.values():
         if IMemoryReporter.providedBy(each.state):
-            succeeded, size = each.calls.attempt(each.state, "used_bytes")
+            succeeded, size = each.calls.attempt_method(each.state, "used_bytes")
             if type(size) is int and size >= 0:
                 each.used_bytes = size
             elif succeeded:

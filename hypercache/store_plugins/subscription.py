@@ -232,7 +232,7 @@ class Subscription:
 
     def _call(self, method: str, *arguments: Any) -> bool:
         self._retry_at = 0.0
-        if self._calls.attempt(self._observer, method, *arguments)[0]:
+        if self._calls.attempt_method(self._observer, method, *arguments)[0]:
             return True
         if not self._is_cancelled:
             self.restart()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from zope.interface.verify import verifyObject
@@ -67,8 +66,7 @@ class StoreView:
 
         It ends if it raises an exception, which is logged, or if the store is dropped.
         """
-        task = SimpleNamespace(run_in_steps=lambda: next(steps, True) is None)
-        self._feed.add_task(lambda: bool(self._calls.attempt(task, "run_in_steps")[1]))
+        self._feed.add_task(lambda: self._calls.attempt("run_in_steps", lambda: next(steps, True)) == (True, None))
 
     def type_of(self, key: bytes) -> str | None:
         """Return the key's type, as TYPE does."""

@@ -1,22 +1,19 @@
-"""docs/guide/plugins.md shows every file of the example."""
+"""The plug-in tutorials show every file of their examples."""
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
-from tests.plugins.conftest import EXAMPLE, ROOT
+import pytest
 
-if TYPE_CHECKING:
-    from pathlib import Path
+from tests.plugins.conftest import ROOT
 
 FILE = re.compile(r"^`(\S+)`:\n\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
-def test_the_page_shows_the_files_of_the_example_as_they_are() -> None:
-    shown = dict(FILE.findall((ROOT / "docs" / "guide" / "plugins.md").read_text()))
-    assert shown == {str(file.relative_to(EXAMPLE)): file.read_text() for file in sources()}
-
-
-def sources() -> list[Path]:
-    return [EXAMPLE / "pyproject.toml", *(EXAMPLE / "src").rglob("*.py")]
+@pytest.mark.parametrize(("page", "name"), [("plugins.md", "hypercache-echo"), ("index-plugin.md", "hypercache-lookup")])
+def test_the_page_shows_the_files_of_the_example_as_they_are(page: str, name: str) -> None:
+    example = ROOT / "examples" / name
+    shown = dict(FILE.findall((ROOT / "docs" / "guide" / page).read_text()))
+    files = [example / "pyproject.toml", *example.glob("src/**/*.py"), *example.glob("tests/*.py")]
+    assert shown == {str(file.relative_to(example)): file.read_text() for file in files}

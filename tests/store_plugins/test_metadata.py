@@ -11,10 +11,10 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from hypercache.cluster.control.recovery import open_survivor
-from hypercache.interfaces import IMetadataObserver, IStorePluginFactory
+from hypercache.interfaces import IClusterMetadata, IMetadataObserver, IStorePluginFactory
 from hypercache.limits import METADATA_REPORT_SECONDS, METADATA_VALUE_MAX_BYTES
 from hypercache.plugin_loader import Plugins
-from hypercache.store_plugins import IClusterMetadata, state_of
+from hypercache.store_plugins import state_of
 from hypercache.testing.cluster.connection import Connection
 from hypercache.wire import NodeType
 from tests.harness.cluster import encoded
