@@ -60,7 +60,7 @@ DIFFERENCES = {
     "latency|latest": "reports command and expiry events",
     "migrate": "finds its keys on any node, and resends a key that changes during the transfer",
     "module|list": "has the modules that [plug-ins](../guide/plugins.md) declare, and MODULE LOAD is refused. "
-    "[`BF.*`, `CF.*`](../guide/filters.md) and [`JSON.*`](../guide/json.md) are bundled",
+    "[`BF.*`, `CF.*`](../guide/filters.md), [`JSON.*`](../guide/json.md) and [`FT.*`](../guide/search.md) are bundled",
     "monitor": "shows the commands of this node's clients",
     "msetex": "needs one slot if it has NX or XX",
     "object|encoding": "names the encoding that Redis would choose for a new value with the same content",
