@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.errors import CommandError
 from hypercache.json_documents.selectors import Deadline
 from hypercache.json_documents.text import encode_value
 from hypercache.resp.replies import array, bulk, integer, nil, simple
+from hypercache.resp.reply_limit import check_reply_size
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
@@ -23,13 +23,13 @@ class ReplyBudget:
 
     def __init__(self, session: Session) -> None:
         self.deadline = Deadline()
-        self._remaining = session.settings.resp.output_max
+        self._session = session
+        self._size = 0
 
     def spend(self, piece: bytes) -> bytes:
         """Count a piece of the reply and return it. Raises CommandError at a limit."""
-        self._remaining -= len(piece)
-        if self._remaining < 0:
-            raise CommandError("ERR the reply would be larger than resp.output_max")
+        self._size += len(piece)
+        check_reply_size(self._session, self._size)
         self.deadline.check()
         return piece
 

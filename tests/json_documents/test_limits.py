@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from hypercache.config import RespSettings, Settings
+from hypercache.config import Settings
 from hypercache.config.sections import JSONSettings
 from hypercache.core.dumps import dump
 from hypercache.json_documents import selectors
@@ -68,12 +68,12 @@ def test_document_may_not_exceed_maxmemory() -> None:
 
 
 @pytest.mark.parametrize(
-    "words", ["GET k $..*", "RESP k $..*", "MGET" + " k" * 100 + " $", "GET k INDENT " + "x" * 100], ids=range(4)
+    "words", ["GET k $..*", "RESP k $..*", "MGET" + " k" * 100 + " $", "GET k INDENT " + "x" * 200], ids=range(4)
 )
 def test_reply_may_not_exceed_the_output_limit(words: str) -> None:
-    client = JSONClient(nested(100, '"%s"' % ("x" * 2000)))
-    client.server.config.settings = Settings(resp=RespSettings(output_max=100_000))
-    assert "larger than resp.output_max" in str(client.call(*f"JSON.{words}".split()))
+    client = JSONClient(nested(100, '"%s"' % ("x" * 20_000)))
+    client.server.config.output_max = lambda: 1 << 20
+    assert "resp.output_max" in str(client.call(*f"JSON.{words}".split()))
 
 
 @pytest.mark.parametrize("path", ["$" + "..*" * 30, "$" + "[0,0]" * 60, "$" + "..[?@" * 20 + "]" * 20], ids=range(3))
