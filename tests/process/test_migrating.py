@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import socketserver
 import threading
+from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 import redis
 
 from hypercache.resp import RequestParser
+from hypercache.values.rdb_modules import foreign_type
 from tests.conftest import NodeProcess, wait_until
+from tests.harness.processes import ProcessCluster, SocketClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
@@ -127,3 +132,28 @@ def test_key_changed_during_migration_arrives_in_its_final_state(nodes: list[Nod
     if change == "set":
         assert b"second" in seen[-1][3]
         assert seen[-1][-1] == b"REPLACE"
+
+
+def test_keys_of_a_raft_store_move_through_every_node_and_a_proxy(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path) as cluster:
+        members = [*cluster.form(), cluster.add(role="proxy")]
+        cluster.wait_ready(4)
+        assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "r", "LEVEL", "raft") == b"OK"
+        for member in members:
+            with closing(SocketClient(member.resp_at)) as client, closing(SocketClient(member.resp_at)) as other:
+                assert client.ask("SELECT", "r") == other.ask("SELECT", "r") == b"OK"
+                assert client.ask("MSET", "moving", "first", "large", "x" * 300_000) == b"OK"
+                assert client.ask("JSON.SET", "document", "$", "[1]") == b"OK"
+                seen: list[list[bytes]] = []
+                happens = partial(other.ask, "SET", "moving", "second")
+                handler = type("Handler", (SlowTarget,), {"happens": staticmethod(happens), "seen": seen})
+                with socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
+                    server.daemon_threads = True
+                    threading.Thread(target=server.serve_forever, daemon=True).start()
+                    keys = ("moving", "large", "document")
+                    assert client.ask("MIGRATE", *server.server_address, "", 0, 5000, "KEYS", *keys) == b"OK"
+                    server.shutdown()
+                assert client.ask("DBSIZE") == 0
+                payloads = {command[1]: command[3] for command in seen if command[0] == b"RESTORE"}
+                assert b"second" in payloads[b"moving"]
+                assert foreign_type(payloads[b"document"]) == "ReJSON-RL"

@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from hypercache.errors import CommandError
+from hypercache.core.dumps import crc64, restore
+from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
-from hypercache.resp.execution.batch import batch_request, marks_request
+from hypercache.resp.execution.batch import batch_request, marks_request, run_batch
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import OK, error, null_array, simple
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.resp.table import command
+from hypercache.values.rdb import module_code, with_footer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -119,7 +121,7 @@ class _Migration:
                 continue
             ttl_ms = max(1, each.deadline - now_ms) if each.deadline else 0
             replaces = [b"REPLACE"] if request.replaces or again else []
-            requests.append([b"RESTORE", key, b"%d" % ttl_ms, each.dumped, *replaces])
+            requests.append([b"RESTORE", key, b"%d" % ttl_ms, _converted(self._session, each.dumped), *replaces])
         self._targets.send(request.target, requests, lambda lines, failure: self._on_replies(sent, setup_count, lines, failure))
 
     def _on_replies(self, sent: dict[bytes, _SentKey], setup_count: int, lines: list[bytes], failure: str) -> None:
@@ -154,8 +156,21 @@ class _Migration:
             else:
                 self._end(error("ERR the keys change faster than they are sent: they now exist both here and at the target"))
 
+        delete = self._session.server.table.commands["del"]
         for key in arrived:
-            submit(self._session, batch_request({key: sent[key].mark}, [key], [[b"DEL", key]]), partial(removed, key))
+            run_batch(self._session, {key: sent[key].mark}, [(delete, [b"DEL", key])], partial(removed, key))
+
+
+def _converted(session: Session, payload: bytes) -> bytes:
+    """Return a payload in the format of its Redis module, if it has one. DUMP cannot use converters in a Raft log."""
+    if module_code(payload) < 0:
+        return payload
+    try:
+        converted = session.server.config.converters.encode(restore(payload))
+    except MalformedMessageError:
+        # Its type is not installed here.
+        return payload
+    return payload if converted is None else with_footer(converted, crc64)
 
 
 def _key_positions(request: Sequence[bytes]) -> Sequence[int]:
