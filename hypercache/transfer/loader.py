@@ -17,7 +17,16 @@ from hypercache.limits import (
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
-from hypercache.transfer.rdb_file import Database, Key, KeyCommands, Library, Unsupported, unsupported_module
+from hypercache.transfer.rdb_file import (
+    SEARCH_INDEX_FIELD,
+    Database,
+    Field,
+    Key,
+    KeyCommands,
+    Library,
+    Unsupported,
+    unsupported_module,
+)
 from hypercache.transfer.retry import TEMPORARY, attempts
 from hypercache.values import rdb
 from hypercache.values.rdb_modules import encode_module_value, foreign_type
@@ -147,7 +156,7 @@ class Loader:
             self.databases.add(store)
 
     def load(self, entry: Entry) -> None:
-        """Write an entry of an RDB file. Auxiliary fields are ignored."""
+        """Write an entry of an RDB file. Auxiliary fields write nothing."""
         if isinstance(entry, Key):
             self.restore(entry.name, entry.deadline and entry.deadline + self.shift_ms, entry.dump(), entry.tags)
         elif isinstance(entry, KeyCommands):
@@ -168,6 +177,12 @@ class Loader:
                 self.report.omit(f"a function library was refused: {reply}", entry.code.partition(b"\n")[0])
             else:
                 self.report.counts["function libraries"] += 1
+        elif isinstance(entry, Field) and entry.name == SEARCH_INDEX_FIELD:
+            # No key is missing, so the import is complete.
+            name = entry.value.decode(errors="replace")
+            note = f"the definitions of search indexes, such as {name}, are not imported; run FT.CREATE for each index"
+            if note not in self.report.notes:
+                self.report.notes.append(note)
 
     def restore(self, key: bytes, deadline: int, dump: bytes, tags: Sequence[bytes] = ()) -> None:
         """Write a key from its DUMP payload, unless it has expired."""

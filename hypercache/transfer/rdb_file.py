@@ -37,6 +37,8 @@ DATABASE_FIELD: Final = b"hypercache-database"
 """Auxiliary field: the arguments of a HYPERCACHE.STORE command that configures a database number."""
 METADATA_FIELD: Final = b"hypercache-metadata"
 """Auxiliary field: an entry of a store plug-in, as a RESP array of the arguments of HYPERCACHE.METADATA SET."""
+SEARCH_INDEX_FIELD: Final = b"search-index"
+"""Not in files: the reader reports the data of Redis' search module as this field, with the name of its first index."""
 USER_FIELD: Final = b"hypercache-user"
 """Auxiliary field: a line of ACL LIST."""
 
@@ -45,7 +47,6 @@ _CHECKSUM_BYTES: Final = 8
 _FIRST_CHECKSUMMED_VERSION: Final = 5
 _STRING_MAX_BYTES: Final = 1 << 32
 _SEARCH_MODULE: Final = "ft_index0"
-_SEARCH_OMITTED: Final = "the definitions of search indexes are not imported; run FT.CREATE for each index"
 
 _SLOT_INFO, _MODULE_DATA, _IDLE, _FREQUENCY, _AUXILIARY, _SIZES, _EXPIRY_SECONDS, _DATABASE, _END = (
     244,
@@ -87,7 +88,7 @@ class KeyCommands(msgspec.Struct, frozen=True, gc=False):
 
 
 class Unsupported(msgspec.Struct, frozen=True, gc=False):
-    """A key whose type HyperCache lacks, or other data that it cannot load."""
+    """A key whose type HyperCache lacks."""
 
     name: bytes
     reason: str
@@ -249,7 +250,7 @@ class RdbReader(rdb.Reader):
             else Key(name, deadline, bytes((code,)) + memoryview(self._buffer)[begin : self.at], self.version)
         )
 
-    def _module_data(self) -> Unsupported | None:
+    def _module_data(self) -> Field | None:
         """Pass over a module's data that belongs to no key. Report search indexes, whose first string is a name."""
         module = rdb.module_name(self.length())
         self.length(), self.length()
@@ -257,7 +258,7 @@ class RdbReader(rdb.Reader):
             self._skip_module_value()
             return None
         strings = [each for each in read_items(self) if isinstance(each, bytes)]
-        return Unsupported(strings[0].rstrip(b"\0"), _SEARCH_OMITTED) if strings else None
+        return Field(SEARCH_INDEX_FIELD, strings[0].rstrip(b"\0")) if strings else None
 
     def _tagged_key(self, tag_list: bytes) -> Entry:
         """Read the key that follows its tags."""

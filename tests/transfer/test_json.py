@@ -67,9 +67,9 @@ def test_documents_are_imported_and_exported_and_the_rest_is_listed(node, tmp_pa
 
     result = hypercache(port, "import", tmp_path / "in.rdb", status=3)
     reasons = {name: each["reason"] for each in result["omitted"] for name in each["examples"]}
-    assert (result["keys"], sorted(reasons)) == (3, ["binary", "invalid", "products", "series"])
+    assert (result["keys"], sorted(reasons)) == (3, ["binary", "invalid", "series"])
     assert "encoding 4 is not supported" in reasons["binary"]
-    assert "run FT.CREATE" in reasons["products"]
+    assert ["products" in note and "run FT.CREATE" in note for note in result["notes"]] == [True]
     assert reasons["series"] == "the module type TSDB-TYPE is not supported"
     assert run("JSON.MGET", "compressed", "number", "old", ".") == [TEXT, b"42", b"{}"]
 
