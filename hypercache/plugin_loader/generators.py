@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from functools import partial
-from inspect import isgenerator
 from operator import call
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +16,7 @@ from hypercache.resp.execution.call import INTERNAL_ERROR_LINE
 from hypercache.resp.execution.incremental import Wait
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable
 
     from hypercache.resp.session import Session
 
@@ -54,7 +54,7 @@ def contained_walk(name: str, session: Session, function: Callable[[], Any], ste
     """
     try:
         result = step(function)
-        if not isgenerator(result):
+        if not isinstance(result, Generator):
             return result
         generator: Steps = result
         resume = partial(generator.send, None)

@@ -34,7 +34,8 @@ class ReplyCheck:
             if reply.endswith(b"\r\n") and reply[0] in TYPE_BYTES:
                 return reply
         elif isinstance(reply, list) and reply and all(type(each) is bytes for each in reply):
-            if reply[0][:1] in TYPE_BYTES and reply[-1].endswith(b"\n"):
+            # The last piece of an `ArrayBuilder` may be empty.
+            if reply[0][:1] in TYPE_BYTES and next(filter(None, reversed(reply)), b"").endswith(b"\n"):
                 return Pieces(reply)
         elif inspect.iscoroutine(reply):
             reply.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -10,10 +11,11 @@ from twisted.internet.task import Clock
 
 from hypercache.config import PluginSettings
 from hypercache.errors import CommandError
-from hypercache.limits import STEP_PAUSE_SECONDS, STEPS_PER_SLICE_MAX_COUNT, WORK_AT_ONCE_BYTES
+from hypercache.limits import OUTPUT_PIECE_BYTES, STEP_PAUSE_SECONDS, STEPS_PER_SLICE_MAX_COUNT, WORK_AT_ONCE_BYTES
 from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.plugin_loader.stopwatch import Stopwatch
+from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.replies import OK, bulk, bulks
 from hypercache.resp.shares import Shares, decode_reply, gather_command, require_key_access, share_query
@@ -98,6 +100,32 @@ def test_declared_steps_write_directly_unless_the_level_forbids_it() -> None:
     node.run("SELECT", "accounts")
     assert b"lacks the flag write" in node.run("OLD.STEPS")
     assert node.store().get(b"key") is None
+
+
+def test_declared_steps_may_reply_with_an_array_whose_last_element_fills_a_piece() -> None:
+    elements = [b"small", bytes(OUTPUT_PIECE_BYTES)]
+
+    def steps(session: Any, args: list[bytes]) -> Any:
+        found = ArrayBuilder()
+        for each in elements:
+            found.add([each])
+            yield
+        return found.reply()
+
+    assert Node(with_steps(steps)).run("OLD.STEPS") == bulks(elements)
+
+
+def test_declared_steps_may_be_a_compiled_generator() -> None:
+    class Compiled(Generator[Any, Any, bytes]):
+        """Like a generator of Cython, it has the methods but not the type of Python's."""
+
+        def send(self, value: Any) -> Any:
+            raise StopIteration(OK)
+
+        def throw(self, kind: Any, *more: Any) -> Any:
+            raise kind
+
+    assert Node(with_steps(lambda session, args: Compiled())).run("OLD.STEPS") == OK
 
 
 @pytest.mark.parametrize("fault", [sys.exit, lambda: 1 / 0, lambda: 7, lambda: None])
