@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
@@ -111,10 +111,13 @@ def module_list(session: Session, args: list[bytes]) -> bytes:
 
 def modules_reply(session: Session) -> bytes:
     """Encode the modules for MODULE LIST and HELLO."""
-    entries = session.server.config.modules.items()
-    return array(
-        [described(session.resp, {"name": name, "ver": version, "path": "", "args": EMPTY_ARRAY}) for name, version in entries]
-    )
+    return _encoded_modules(session.resp, tuple(session.server.config.modules.items()))
+
+
+@cache
+def _encoded_modules(resp: int, modules: tuple[tuple[str, int], ...]) -> bytes:
+    """Cached, because every client starts with HELLO. A node's modules never change."""
+    return array([described(resp, {"name": name, "ver": version, "path": "", "args": EMPTY_ARRAY}) for name, version in modules])
 
 
 module = container(
