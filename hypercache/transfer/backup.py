@@ -177,7 +177,7 @@ def _export(source: Connection, path: Location, report: Report, converters: Conv
                 assert isinstance(entry, Key), "pages have only keys"
                 writer.write(_for_redis(entry, report, converters))
         snapshot.close()
-        for owner, plugin, name, _ in _metadata(source):
+        for owner, plugin, name, _ in _metadata(source, report):
             report.omit(
                 f"the metadata of plug-in {plugin.decode()}, such as index definitions, is not exported", owner + b" " + name
             )
@@ -359,10 +359,13 @@ def _write_libraries(source: Connection, writer: RdbWriter, report: Report) -> N
         report.counts["function libraries"] += 1
 
 
-def _metadata(source: Connection) -> list[list[bytes]]:
+def _metadata(source: Connection, report: Report) -> list[list[bytes]]:
     """Return the store, plug-in, name and value of each metadata entry. Earlier releases have none."""
     reply = source.attempt("HYPERCACHE.METADATA", "LIST")
-    if isinstance(reply, ReplyError) and "unknown" not in str(reply):
+    if isinstance(reply, ReplyError) and str(reply).startswith("NOPERM"):
+        # A user with a list of commands from before release 0.4.0 must still get the keys.
+        report.notes.append("index definitions and other plug-in metadata are left out: the user needs +hypercache.metadata|list")
+    elif isinstance(reply, ReplyError) and "unknown" not in str(reply):
         raise TransferError(f"{source.name} refused HYPERCACHE.METADATA LIST: {reply}")
     return [] if isinstance(reply, ReplyError) else reply
 
@@ -370,7 +373,7 @@ def _metadata(source: Connection) -> list[list[bytes]]:
 def _write_metadata(source: Connection, stores: list[int | str], writer: RdbWriter, report: Report) -> None:
     """Write each entry with the name or number under which its store's keys were written, so that a restore keeps them together."""
     selectors = {(numbered_store(each) if isinstance(each, int) else each).encode(): str(each).encode() for each in stores}
-    for store, *entry in _metadata(source):
+    for store, *entry in _metadata(source, report):
         # A store that was created during the backup is not in it.
         if store in selectors:
             writer.field(METADATA_FIELD, pack(selectors[store], *entry))
