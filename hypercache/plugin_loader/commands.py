@@ -15,6 +15,7 @@ from hypercache.plugin_loader.generators import contained_walk, internal_error
 from hypercache.plugin_loader.replies import FAILURES, TYPE_BYTES, ReplyCheck, describe
 from hypercache.plugin_loader.stores import RestrictedStore, level_of
 from hypercache.resp.execution.effects import EffectRecorder
+from hypercache.resp.metadata.traits import NO_MULTI
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import Pieces, error
 from hypercache.resp.table import Shares
@@ -53,6 +54,8 @@ def checked_command(command: Command) -> Command:
     if (blocks := command.blocks) is not None:
         settle = blocks.settle and _falling_back(blocks.settle, None)
         changes["blocks"] = msgspec.structs.replace(blocks, seconds=_falling_back(blocks.seconds, None), settle=settle)
+    if command.is_async and command.cluster_wide and "write" in command.flags:
+        changes["traits"] = command.traits | {NO_MULTI}
     # The function calls `wants` itself.
     inspectors.pop("wants", None)
     function = (AsyncCommand if command.is_async else _checked)(command, tuple(inspectors.values()))

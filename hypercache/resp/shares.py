@@ -127,5 +127,5 @@ def _command_session(session: Session, function: str, *, in_share_query: bool = 
     """Return the session if the function is available in it. Other commands, and share queries, may run without their user."""
     if isinstance(session, CommandSession) and (IS_SHARE_QUERY in session.entry.traits) == in_share_query:
         return session
-    place = "a share query" if in_share_query else "a generator command or a scatter/gather command"
+    place = "a share query" if in_share_query else "a generator command or a scatter/gather command, not in its share query"
     raise CommandError(f"ERR a plug-in can use {function} only in {place}")

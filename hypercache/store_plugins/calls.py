@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from operator import methodcaller
+from inspect import iscoroutine, isgenerator
 from typing import TYPE_CHECKING, Any
 
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.net.log_limiter import LogLimiter
+from hypercache.limits import REPORTS_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,21 +24,32 @@ class PluginCalls:
     def __init__(self, name: str, clock: IReactorTime, timed: Callable[..., Any]) -> None:
         self.name = name
         self._timed = timed
-        self._log = LogLimiter(_log, clock, f"failures of the plug-in {name}")
+        self._clock = clock
+        self._quiet_until: dict[str, float] = {}  # by method; its problems are logged once per `REPORTS_SECONDS`
 
     def attempt(self, method: str, function: Callable[..., Any], *arguments: Any) -> tuple[bool, Any]:
         """Return True and the function's result, or log its exception under the name ``method`` and return False and None."""
         try:
             return True, self._timed(function, *arguments)
         except (Exception, SystemExit):  # noqa: BLE001 - a plug-in may raise anything
-            failure = Failure()  # type: ignore[no-untyped-call]
-            self._log.error("{method} of the plug-in {name} failed", method=method, name=self.name, log_failure=failure)
+            self.complain(method, "failed", Failure())  # type: ignore[no-untyped-call]
             return False, None
 
     def attempt_method(self, target: Any, method: str, *arguments: Any) -> tuple[bool, Any]:
-        """Like `attempt`, for a method that may be missing."""
-        return self.attempt(method, methodcaller(method, *arguments), target)
+        """Like `attempt`, for a method that must do its work before it returns."""
+        return self.attempt(method, _call_method, target, method, arguments)
 
-    def complain(self, problem: str) -> None:
-        """Log a mistake of the plug-in."""
-        self._log.error("the plug-in {name} {problem}", name=self.name, problem=problem)
+    def complain(self, method: str, problem: str, failure: Failure | None = None) -> None:
+        """Log a problem with a method."""
+        if (now := self._clock.seconds()) >= self._quiet_until.get(method, now):
+            self._quiet_until[method] = now + REPORTS_SECONDS
+            details = {} if failure is None else {"log_failure": failure}
+            _log.error("{method} of the plug-in {name} {problem}", method=method, name=self.name, problem=problem, **details)
+
+
+def _call_method(target: Any, method: str, arguments: tuple[Any, ...]) -> Any:
+    result = getattr(target, method)(*arguments)
+    if result is not None and (isgenerator(result) or iscoroutine(result)):
+        result.close()
+        raise TypeError(f"{method} must be an ordinary function, without yield or async")
+    return result

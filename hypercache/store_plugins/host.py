@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
+from inspect import getattr_static
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.interfaces import IMemoryReporter, IMetadataObserver
 from hypercache.limits import CHANGED_KEYS_STEP_MAX_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS
 from hypercache.store_plugins.calls import PluginCalls
 from hypercache.store_plugins.feed import ChangeFeed
@@ -49,6 +49,8 @@ class _Attachment(msgspec.Struct):
     view: StoreView
     state: Any = None
     has_failed: bool = False  # whether `attach` has raised an exception
+    lacks_metadata: bool = False  # whether the last `metadata_changed` has raised one
+    reports_memory: bool = False
     used_bytes: int = 0  # its last valid report
 
 
@@ -103,9 +105,14 @@ class StorePlugins:
         attached = self._attached(store)
         if attached is None:
             raise CommandError(f"TRYAGAIN the store '{store}' is not available on this node")
-        if attached.plugins[plugin].has_failed:
+        attachment = attached.plugins[plugin]
+        if attachment.has_failed:
             raise CommandError(f"ERR the plug-in '{plugin}' failed to start for this store, see the node's log")
-        return attached.plugins[plugin].state
+        if attachment.lacks_metadata:
+            _report_metadata(attachment)
+        if attachment.lacks_metadata:
+            raise CommandError(f"ERR the plug-in '{plugin}' failed to process an entry of HYPERCACHE.METADATA, see the node's log")
+        return attachment.state
 
     def maintain(self) -> None:
         """Follow created and dropped stores, and start delivering changes. The node calls this periodically."""
@@ -144,6 +151,7 @@ class StorePlugins:
                 calls, StoreView(feed, calls, MetadataView(self._metadata, store.name, name))
             )
             succeeded, attachment.state = calls.attempt_method(factory, "attach", attachment.view)
+            attachment.reports_memory = _has_method(attachment.state, "used_bytes")
             if not succeeded:
                 attachment.has_failed = True
                 for subscription in set(feed.subscriptions) - set(before):
@@ -204,20 +212,27 @@ class StorePlugins:
                 feed.tasks.append(task)
 
 
+def _has_method(state: Any, name: str) -> bool:
+    """Return whether a state implements an optional interface, even if its class does not declare that."""
+    member = getattr_static(state, name, None)
+    return callable(member) or isinstance(member, classmethod)
+
+
 def _report_metadata(attachment: _Attachment) -> None:
-    if IMetadataObserver.providedBy(attachment.state):
-        attachment.calls.attempt_method(attachment.state, "metadata_changed", attachment.view.metadata.entries)
+    if _has_method(attachment.state, "metadata_changed"):
+        entries = attachment.view.metadata.entries
+        attachment.lacks_metadata = not attachment.calls.attempt_method(attachment.state, "metadata_changed", entries)[0]
 
 
 def _account(attached: _AttachedStore) -> None:
     """Add the memory of a store's plug-ins to that of the store."""
     feed = attached.feed
     for each in attached.plugins.values():
-        if IMemoryReporter.providedBy(each.state):
+        if each.reports_memory:
             succeeded, size = each.calls.attempt_method(each.state, "used_bytes")
             if type(size) is int and size >= 0:
                 each.used_bytes = size
             elif succeeded:
-                each.calls.complain(f"returned {size!r:.80} from used_bytes instead of a number of bytes")
+                each.calls.complain("used_bytes", f"returned {size!r:.80} instead of a number of bytes")
     size = sum(each.used_bytes for each in attached.plugins.values()) + sum(each.used_bytes for each in feed.subscriptions)
     feed.store.report_plugin_bytes(size, is_current=all(each.is_current for each in feed.subscriptions))

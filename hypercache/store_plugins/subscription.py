@@ -45,6 +45,7 @@ class Subscription:
         self._calls = calls
         self._is_cancelled = False
         self._needs_reset = False  # whether the observer must forget its keys before it gets more
+        self._unused_count = 0  # results of `catch_up` that have not been started
         self._failures = 0  # exceptions since the last complete scan
         self._retry_at = 0.0  # after an exception, the observer is not called before this time of the timer
         # The changed keys, oldest first, and the same keys as a set.
@@ -78,6 +79,11 @@ class Subscription:
         Raises:
             CommandError: ``TRYAGAIN`` after ``seconds``, if the observer has failed, or if the subscription has ended.
         """
+        self._unused_count += 1
+        return self._catch_up(seconds)
+
+    def _catch_up(self, seconds: float) -> Generator[None, None, None]:
+        self._unused_count = max(0, self._unused_count - 1)
         timer = self._feed.timer
         began = timer()
         while True:
@@ -140,6 +146,9 @@ class Subscription:
 
     def collect(self) -> None:
         """Queue the keys that have changed or expired since the last call."""
+        if self._unused_count:
+            self._unused_count = 0
+            self._calls.complain("catch_up", "has no effect without yield from")
         self._feed.distribute()
         self._collect_expired()
 

@@ -85,10 +85,18 @@ class StoreView:
             return None
         if fields is None:
             return dict(value.items())
-        return {field: found for field in fields if (found := value.get(field)) is not None}
+        found = {}
+        for field in fields:
+            if type(field) is not bytes:
+                raise TypeError(f"fields must be a list of bytes, but has {field!r}")
+            if (text := value.get(field)) is not None:
+                found[field] = text
+        return found
 
     def read_blob(self, key: bytes, type_name: str) -> bytes | None:
         """Return the bytes of a blob."""
+        if not isinstance(type_name, str):
+            raise TypeError(f"type_name must be a str, not {type_name!r}")
         value = self._live(key)
         return value.read(0, len(value)) if type(value) is Blob and value.type_name == type_name else None
 

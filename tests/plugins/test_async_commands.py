@@ -252,8 +252,10 @@ def test_transaction_and_script_refuse_to_wait() -> None:
         assert "would have to wait" in error_of(reply)
     assert EVENTS == ["cancelled"] * 2
     wide = ("T.WIDECALL", "-", "DEL", "key:1")
-    for reply in (in_transaction(client, wide)[0], in_script(client, *wide)):
-        assert "cannot run in a transaction or a script" in error_of(reply)
+    client.ask("MULTI")
+    assert "not allowed inside a transaction" in error_of(client.ask(*wide))
+    assert "EXECABORT" in error_of(client.ask("EXEC"))
+    assert "cannot run in a transaction or a script" in error_of(in_script(client, *wide))
     assert client.ask("EXISTS", "key:1") == 1
 
 
@@ -317,6 +319,11 @@ def test_share_query_is_hidden_from_clients() -> None:
     assert error_of(client.ask("HYPERCACHE.SHARE", "plugin:t.keys-share", -1, "", "")).startswith("ERR unknown command")
     assert client.ask("COMMAND", "LIST", "FILTERBY", "PATTERN", "*t.keys*") == [b"t.keys"]
     assert "can use call only in a generator command" in error_of(client.ask("T.KEYS", "k", "call"))
+
+
+def test_refused_transaction_on_a_quorum_store_suggests_no_level_that_refuses_it_too() -> None:
+    line = error_of(in_transaction(shared_cluster(3).client(1, "quorum"), ("T.KEYS", "key:")))
+    assert line.startswith("EXECABORT") and "raft" not in line
 
 
 def test_share_query_of_a_quorum_store_needs_its_lease_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,10 +39,11 @@ def client_with(function: Callable[..., Any]) -> EngineClient:
         (lambda *_: 42, b"a value of type int"),
         (lambda *_: "+OK\r\n", b"a value of type str"),
         (lambda *_: [b"a", b"b"], b"a value of type list"),
+        (lambda *_: [OK, OK], b"a value of type list"),
         (lambda *_: b"raw value", b"bytes that are not RESP"),
         (lambda *_: b"", b"bytes that are not RESP"),
-        (lambda *_: succeed(OK), b"a Deferred (commands are synchronous)"),
-        (coroutine, b"a coroutine (commands are synchronous)"),
+        (lambda *_: succeed(OK), b"a Deferred (to wait, write a generator that yields Deferreds)"),
+        (coroutine, b"a coroutine (to wait, write a generator that yields Deferreds)"),
     ],
 )
 def test_an_invalid_reply_becomes_an_error_that_names_the_command(function: Any, described: bytes, log_lines: list[str]) -> None:
@@ -60,6 +61,8 @@ def test_valid_replies_pass() -> None:
         session.later = lambda done: done(OK)
 
     for function in (lambda *_: OK, lambda *_: bytearray(OK), lambda *_: Pieces([b"+O", b"K\r\n"]), later):
+        assert client_with(function).run("plug.run", "k") == OK
+    for function in (lambda *_: [b"+O", b"K\r\n"], lambda *_: [OK]):
         assert client_with(function).run("plug.run", "k") == OK
 
 

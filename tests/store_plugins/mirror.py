@@ -59,7 +59,7 @@ class MirrorFactory:
 class PluginNode(EngineClient):
     """An engine with store plug-ins. Each reading of the timer takes ``tick`` seconds."""
 
-    def __init__(self, **factories: Any) -> None:
+    def __init__(self, metadata: Any = None, **factories: Any) -> None:
         super().__init__(table=TABLE)
         self.clock = Clock()
         self.tick = self.spent = 0.0
@@ -71,6 +71,7 @@ class PluginNode(EngineClient):
             timer=self._timer,
             timed=lambda name, function, *arguments: function(*arguments),
             is_suspended=lambda: self.is_suspended,
+            metadata=metadata,
         )
 
     def _timer(self) -> float:

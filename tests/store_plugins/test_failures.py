@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.errors import CommandError
+from hypercache.listeners import Listeners
 from hypercache.store_plugins import state_of
 from tests.resp.exchange import EngineClient
 from tests.store_plugins.mirror import MirrorFactory, PluginNode
@@ -78,3 +80,65 @@ def test_tasks_run_in_steps_and_a_failing_one_ends_alone():
     for _ in range(10):
         node.wait(1)
     assert done == list(range(100))
+
+
+@pytest.mark.parametrize("kind", ["generator", "coroutine"])
+def test_observer_that_would_never_run_counts_as_failed(kind):
+    def generator(keys):
+        yield
+
+    async def coroutine(keys):
+        pass
+
+    node = PluginNode(mirror=MirrorFactory(b""))
+    node.state().keys_changed = generator if kind == "generator" else coroutine
+    node.run("SET", "k", 1)
+    with capturedLogs() as logs, pytest.raises(CommandError, match="failed to process a key"):
+        node.state().current()
+    assert "without yield or async" in str(logs[0]["log_failure"].value)
+
+
+def test_catch_up_without_yield_from_is_logged():
+    node = PluginNode(mirror=MirrorFactory(b""))
+    with capturedLogs() as logs:
+        node.state().current()
+        node.host.maintain()
+        assert logs == []
+        node.state().subscription.catch_up()
+        node.host.maintain()
+    assert [formatEvent(each) for each in logs] == ["catch_up of the plug-in mirror has no effect without yield from"]
+
+
+def test_repeated_failure_is_logged_once_per_interval():
+    node = PluginNode(mirror=MirrorFactory(b""))
+    node.state().bytes_per_key = None
+    with capturedLogs() as logs:
+        for _ in range(150):
+            node.host.maintain()
+            node.wait(100)
+    assert len(logs) == 2
+
+
+def test_names_of_the_wrong_type_are_refused():
+    node = PluginNode(mirror=MirrorFactory(b""))
+    node.run("HSET", "k", "f", "v")
+    with pytest.raises(TypeError, match="list of bytes"):
+        node.state().store.read_hash(b"k", ["f"])
+    with pytest.raises(TypeError, match="must be a str"):
+        node.state().store.read_blob(b"k", b"ReJSON-RL")
+
+
+def test_state_is_unusable_while_its_metadata_callback_fails():
+    entries = {b"bad": b""}
+
+    class State:  # without a declared interface
+        def metadata_changed(self, given):
+            self.sizes = {name: int(value) for name, value in given.items()}
+
+    metadata = SimpleNamespace(on_change=Listeners(), entries=lambda store, plugin: entries)
+    node = PluginNode(metadata=metadata, faulty=SimpleNamespace(attach=lambda store: State()), mirror=MirrorFactory(b""))
+    with capturedLogs() as logs, pytest.raises(CommandError, match="'faulty' failed to process an entry"):
+        node.state("faulty")
+    assert (len(logs), node.state().current()) == (1, {})
+    entries[b"bad"] = b"1"
+    assert node.state("faulty").sizes == {b"bad": 1}

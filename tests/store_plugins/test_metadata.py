@@ -11,6 +11,7 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from hypercache.cluster.control.recovery import open_survivor
+from hypercache.errors import CommandError
 from hypercache.interfaces import IClusterMetadata, IMetadataObserver, IStorePluginFactory
 from hypercache.limits import METADATA_REPORT_SECONDS, METADATA_VALUE_MAX_BYTES
 from hypercache.plugin_loader import Plugins
@@ -144,7 +145,9 @@ def test_mistakes_of_a_plugin_harm_only_itself(net: Network, log_lines: list[str
     assert change(node, None, b"v", b"fail") is True
     with pytest.raises(TypeError):
         metadata.entries[b"n"] = b"v"
-    assert (entries([node]), node.failures) == ([{b"fail": b"v"}], [])
+    assert (dict(metadata.entries), node.failures) == ({b"fail": b"v"}, [])
+    with pytest.raises(CommandError, match="failed to process an entry"):
+        state(node)
     assert any("metadata_changed of the plug-in p failed" in line for line in log_lines)
 
 

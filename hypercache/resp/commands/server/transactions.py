@@ -292,7 +292,8 @@ def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> N
     log = session.store.log
     for entry, request in queued:
         if (SELECTS_STORE in entry.traits or not entry.touches_session) and not is_batchable(session, entry):
-            if entry.everywhere and log is None and not session.clustered:
+            has_way_out = session.store.level == ASYNC or entry.logged
+            if entry.everywhere and log is None and has_way_out and not session.clustered:
                 raise _aborted(spread_error(session.store, f"{entry.name.upper()} in a transaction"))
             raise _aborted(_NOT_ALLOWED.format(name=entry.name))
         refusal = log.refuses(entry, request) if log is not None and not (entry.touches_session or entry.runs_script) else None
