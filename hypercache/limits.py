@@ -572,6 +572,9 @@ CHANGED_KEYS_BATCH_COUNT: Final = 32
 CHANGED_KEYS_BATCH_BYTES: Final = 256 * KIB
 # A step of indexing grows to this while writes outpace it, which slows the writers down.
 CHANGED_KEYS_STEP_MAX_SECONDS: Final = 0.02
+# A node that has caught up waits this long for its plug-ins before it becomes a primary, if they have this many keys to process.
+INDEXING_WAIT_MAX_SECONDS: Final = 300.0
+INDEXING_BACKLOG_COUNT: Final = 2000
 # The delay before the rescan of a plug-in that has raised an exception. It doubles until a rescan succeeds.
 PLUGIN_RESCAN_FIRST_SECONDS: Final = 0.1
 PLUGIN_RESCAN_MAX_SECONDS: Final = 60.0

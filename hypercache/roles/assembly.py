@@ -107,6 +107,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     server = _build_server(env, data, cluster)
     control = cluster.consensus.control
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
+    control.is_indexing = server.store_plugins.is_indexing
     maintenance.tick.subscribe(cluster.routing.maintain, server.store_plugins.maintain)
     drain = Drain(env, data.sharding, control, server.clients, data.persistence)
     services = OrderedServices("node", *_services(env, data, cluster, server, maintenance), drain)

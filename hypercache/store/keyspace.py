@@ -456,8 +456,8 @@ class Keyspace:
                 if store.shed_tombstones():
                     return True
                 if owner is store or not self._evict_before(store):
-                    return False
-        return self.make_room(store)
+                    return self._fits_without_plugins(store, 0, 0)
+        return self.make_room(store) or self._fits_without_plugins(store, 0, 0)
 
     def reserve_for_replica(self, store: Store, size: int, total: int) -> bool:
         """Like `evict_for_replica`, for changes that add ``size`` bytes to the store and ``total`` bytes to all stores."""
@@ -465,11 +465,20 @@ class Keyspace:
             return False
         while store.maxmemory and store.used_bytes() + size > store.maxmemory:
             if not (store.has_own_share() and self._evict(store)):
-                return False
+                return self._fits_without_plugins(store, size, total)
         while self.maxmemory and total > 0 and self.used_bytes() + total > self.maxmemory:
             if not (store.has_own_share() and self._evict_from_any()):
-                return False
+                return self._fits_without_plugins(store, size, total)
         return True
+
+    def _fits_without_plugins(self, store: Store, size: int, total: int) -> bool:
+        """Return whether a store that evicts nothing must accept replica records, because only plug-ins exceed the limits.
+
+        The primary acknowledged them before its own indexes had grown. Refusing them would leave it with the only copy.
+        """
+        plugin_bytes = 0 if store.policy.evicts else sum(each.plugin_bytes() for each in self.all_stores())
+        uses = ((store, size - store.plugin_bytes()), (self, total - plugin_bytes))
+        return plugin_bytes > 0 and all(not owner.maxmemory or owner.used_bytes() + more <= owner.maxmemory for owner, more in uses)
 
     def fits_without_eviction(self, store: Store, size: int) -> bool:
         """Return True if ``size`` bytes of replica records fit without calling `evict_for_replica` for each."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import CHANGED_KEYS_STEP_MAX_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS
+from hypercache.limits import CHANGED_KEYS_STEP_MAX_SECONDS, INDEXING_BACKLOG_COUNT, STEP_PAUSE_SECONDS, STEP_SECONDS
 from hypercache.store_plugins.calls import PluginCalls
 from hypercache.store_plugins.feed import ChangeFeed
 from hypercache.store_plugins.metadata import MetadataView
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 _KEYS_PER_STEP_COUNT: Final = 2000
 """A step takes `STEP_SECONDS` longer for each this many keys that wait."""
+_SCAN_BACKLOG_COUNT: Final = 3 * _KEYS_PER_STEP_COUNT
+"""A scan counts as this many waiting keys, because queries fail until it ends."""
 _TASK_STEPS_COUNT: Final = 32
 """The task steps in one time slice, so that a task that only waits does not use all of it."""
 
@@ -118,10 +120,18 @@ class StorePlugins:
         """Follow created and dropped stores, and start delivering changes. The node calls this periodically."""
         if not self._factories or self._is_suspended():
             return
-        for name in dict.fromkeys((*self._stores, *self._keyspace.stores, *self._keyspace.logged)):
-            self._attached(name)
+        self._follow_stores()
         self._cancel_step()
         self._deliver()
+
+    def is_indexing(self) -> bool:
+        """Return whether a working observer has not got the existing keys yet, or lags far behind."""
+        if self._factories and not self._is_suspended():
+            self._follow_stores()
+        subscriptions = [each for attached in self._stores.values() for each in attached.feed.subscriptions]
+        for each in subscriptions:
+            each.collect()
+        return any(each.has_work and (each.progress < 1 or each.backlog_count > INDEXING_BACKLOG_COUNT) for each in subscriptions)
 
     def stop(self) -> None:
         """Stop delivering changes."""
@@ -132,6 +142,10 @@ class StorePlugins:
         if self._next_step is not None:
             self._next_step.cancel()
             self._next_step = None
+
+    def _follow_stores(self) -> None:
+        for name in dict.fromkeys((*self._stores, *self._keyspace.stores, *self._keyspace.logged)):
+            self._attached(name)
 
     def _attached(self, name: str) -> _AttachedStore | None:
         """Return a store with its plug-ins, which are attached if necessary; None while it is loading, and after it was dropped."""
@@ -185,7 +199,7 @@ class StorePlugins:
         for each in subscriptions:
             each.collect()
         busy = [each for each in subscriptions if each.has_work]
-        backlog = sum(each.backlog_count for each in busy)
+        backlog = sum(each.backlog_count for each in busy) + any(each.progress < 1 for each in busy) * _SCAN_BACKLOG_COUNT
         end = self._timer() + min(STEP_SECONDS * (1 + backlog / _KEYS_PER_STEP_COUNT), CHANGED_KEYS_STEP_MAX_SECONDS)
         while busy:
             self._turn += 1

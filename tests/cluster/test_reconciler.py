@@ -16,6 +16,7 @@ from hypercache.cluster_state.commands import (
     Code,
     Command,
     FoundCluster,
+    MemberLevel,
     RemoveMember,
     SetMemberState,
     UpdateMember,
@@ -507,3 +508,22 @@ def test_unfit_node_is_not_a_primary_unless_it_is_the_last() -> None:
     for node in net.nodes.values():
         node.reconciler.is_fit = lambda: True
     net.until(lambda: able() == {1, 2, 3})
+
+
+@pytest.mark.parametrize("end", ["indexed", "failure", "timeout"])
+def test_returning_node_waits_for_its_indexes_while_the_others_are_well(end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.cluster.control.reconciler.INDEXING_WAIT_MAX_SECONDS", 20 if end == "timeout" else 1000)
+    net = three()
+    leader = net.leader
+    returning, other = (each for each in net.nodes.values() if each is not leader)
+    net.until(lambda: all(each.may_be_primary for each in leader.state.members.values()))
+    returning.reconciler.is_indexing = lambda: True
+    assert leader.propose(MemberLevel(returning.node_id, returning.boot, level=False)).ok
+    net.run(10)
+    assert not leader.state.members[returning.node_id].is_in_sync
+    if end == "indexed":
+        returning.reconciler.is_indexing = lambda: False
+    elif end == "failure":
+        other.kill()
+    net.run(15)
+    assert leader.state.members[returning.node_id].is_in_sync

@@ -14,6 +14,7 @@ from redis.commands.search.query import Query
 
 from tests.chaos.cluster import ChaosCluster
 from tests.filters.test_cluster import connect, hypercache, until_true
+from tests.harness.processes import ProcessCluster
 from tests.search.model import Model
 from tests.search.nodes import check, fill
 
@@ -107,3 +108,27 @@ def test_redis_cluster_client(tmp_path: Path) -> None:
             await asyncio.to_thread(lambda: use_redis_py(redis.RedisCluster("127.0.0.1", cluster.nodes[0].resp_at)))
 
     asyncio.run(run())
+
+
+def test_restarted_node_takes_its_slots_back_only_with_a_complete_index(tmp_path: Path) -> None:
+    count = 30_000
+    with ProcessCluster(tmp_path, "persistence.mode=log") as cluster:
+        cluster.form()
+        cluster.wait(lambda: all(map(cluster.is_ready, (1, 2, 3))))
+        with cluster.node(1).client(protocol=2) as client:
+            client.execute_command("FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
+            pipeline = client.pipeline(transaction=False)
+            for number in range(count):
+                pipeline.hset(f"doc:{number}", "t", " ".join(f"w{number}x{word}" for word in range(20)))
+            pipeline.execute()
+
+            def scanned() -> float:
+                info = client.execute_command("FT.INFO", "idx")
+                return float(info[info.index(b"percent_indexed") + 1])
+
+            cluster.stop(3)
+            cluster.start(3)
+            seen = []
+            cluster.wait(lambda: seen.append(scanned()) or cluster.is_ready(3))
+            assert {*seen, scanned()} == {1.0}
+            assert client.execute_command("FT.SEARCH", "idx", "*", "LIMIT", 0, 0) == [count]

@@ -9,7 +9,7 @@ import hiredis
 import pytest
 
 from hypercache.errors import CommandError
-from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_BATCH_COUNT
+from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_BATCH_COUNT, INDEXING_BACKLOG_COUNT
 from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import STAMP_STEP, built_in_policies
@@ -245,3 +245,14 @@ def test_plugins_are_attached_after_loading_and_again_to_a_new_store_of_the_same
     keyspace.begin_loading(RefusingLog("LOADING"))
     with pytest.raises(CommandError, match="not available"):
         node.state()
+
+
+def test_node_counts_as_indexing_during_a_scan_and_with_a_long_queue():
+    node = PluginNode(mirror=MirrorFactory(b"a:"))
+    node.run("SET", "a:0", "v")
+    assert node.host.is_indexing()
+    node.host.maintain()
+    node.run("SET", "a:1", "v")
+    assert not node.host.is_indexing()
+    node.run("MSET", *(word for number in range(INDEXING_BACKLOG_COUNT + 1) for word in (f"a:{number}", "v")))
+    assert node.host.is_indexing()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.slots import SLOTS
 from hypercache.store import STAMP_STEP, built_in_policies
 from tests.store_plugins.mirror import MirrorFactory, PluginNode
 
@@ -45,3 +46,16 @@ def test_lowering_the_limit_evicts_only_as_many_keys_as_the_index_needs():
         node.host.maintain()
     assert node.keyspace.used_bytes() <= node.keyspace.maxmemory
     assert 700 < len(node.state().values) == node.session.store.count <= 1000
+
+
+@pytest.mark.parametrize("owner", ["keyspace", "store"])
+def test_replica_that_evicts_nothing_accepts_records_as_long_as_they_fit_without_the_index(owner):
+    node = filled(100)
+    keyspace, store = node.keyspace, node.session.store
+    (keyspace if owner == "keyspace" else store).maxmemory = limit = 90 * PER_KEY
+    assert keyspace.evict_for_replica(store)
+    assert keyspace.reserve_for_replica(store, 1000, 1000)
+    assert not keyspace.reserve_for_replica(store, limit, limit)
+    # With a policy, the refusal makes the primary evict.
+    store.policy, store.owned = built_in_policies()["lru"], bytes(SLOTS)
+    assert not keyspace.evict_for_replica(store)

@@ -93,6 +93,7 @@ class ControlPlane:
         self.consensus: Consensus | None = None  # the Raft driver; None until the node belongs to a cluster
         self.data = data or DataPlane()
         self.store_plugins: tuple[str, ...] = ()  # the sorted names that this node reports; set before `attach`
+        self.is_indexing: Callable[[], bool] = bool  # as in `Reconciler`; set before `attach`
         # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
         self.drain_clients = drain_clients
         self._left = left  # called when this node is removed from the cluster
@@ -264,6 +265,7 @@ class ControlPlane:
             # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
             is_in_sync=lambda: self.boot_barrier.all_known() and self.data.is_in_sync(),
             is_fit=lambda: self._stepping_back is None and self.data.is_fit(),
+            is_indexing=lambda: self.is_indexing(),
             is_drained=lambda: self._drained,
             suspects_changed=self._suspects_changed,
         )

@@ -40,7 +40,7 @@ from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
 from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
-from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, INDEXING_WAIT_MAX_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
 from hypercache.releases import FIRST_COMMITTED_LEVEL
@@ -101,6 +101,7 @@ class Reconciler:
         data: DataPlane | None = None,
         is_in_sync: Callable[[], bool] = lambda: True,
         is_fit: Callable[[], bool] = lambda: True,
+        is_indexing: Callable[[], bool] = lambda: False,
         is_drained: Callable[[], bool] = lambda: True,
         suspects_changed: Callable[[frozenset[int]], None] = lambda _: None,
     ) -> None:
@@ -112,6 +113,9 @@ class Reconciler:
         self.is_in_sync = is_in_sync
         # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
         self.is_fit = is_fit
+        # Returns whether a store plug-in still has many keys to process, so that its queries would fail on this node.
+        self.is_indexing = is_indexing
+        self._indexing_since: float | None = None  # since when only that has kept this node from being in sync
         # Returns whether this node, while leaving the cluster, has closed its clients.
         self.is_drained = is_drained
         # Called with the set of suspects whenever it changes.
@@ -300,9 +304,22 @@ class Reconciler:
         if not self.is_fit():
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
-        if known.is_alive and not known.is_in_sync and self.is_in_sync():
+        if known.is_in_sync:
+            self._indexing_since = None
+        elif known.is_alive and self.is_in_sync() and not self._waits_for_indexes(state, known):
             return MemberLevel(own.node_id, own.boot, has_log=self._data.has_log())
         return self._data.failover_report() or self._unsaved_report(state, known) if known.may_be_primary else None
+
+    def _waits_for_indexes(self, state: ControlState, known: Member) -> bool:
+        """Return whether to leave this node's slots with their acting primaries, which is safe only while all others are well."""
+        others = [each for each in state.members.values() if each is not known and state.in_ring(each.node_id)]
+        are_well = all(each.may_be_primary and each.node_id not in self.suspects for each in others)
+        if not (others and are_well and self.is_indexing()):
+            return False
+        if self._indexing_since is None:
+            self._indexing_since = self._clock.seconds()
+            _log.info("this node has caught up, and serves its slots when its indexes are built")
+        return self._clock.seconds() - self._indexing_since < INDEXING_WAIT_MAX_SECONDS
 
     def _unsaved_report(self, state: ControlState, known: Member) -> ReportUnsaved | None:
         since_ms = self._data.unsaved_since() if len(state.members) > 1 and state.feature_level >= FIRST_COMMITTED_LEVEL else 0
