@@ -397,6 +397,9 @@ class IKeyObserver(Interface):
     def keys_changed(keys):  # noqa: N805
         """Process keys that may have been written, deleted or have expired. Read their current values from the store.
 
+        For long work, it may be a generator with a bare ``yield`` between its steps. Clients are served meanwhile, and keys that
+        they change are reported again after it has ended. A reset or a cancellation closes it.
+
         Args:
             keys: a list of bytes. Several changes of one key are reported once.
         """

@@ -35,9 +35,9 @@ class PluginCalls:
             self.complain(method, "failed", Failure())  # type: ignore[no-untyped-call]
             return False, None
 
-    def attempt_method(self, target: Any, method: str, *arguments: Any) -> tuple[bool, Any]:
-        """Like `attempt`, for a method that must do its work before it returns."""
-        return self.attempt(method, _call_method, target, method, arguments)
+    def attempt_method(self, target: Any, method: str, *arguments: Any, may_yield: bool = False) -> tuple[bool, Any]:
+        """Like `attempt`, for a method that must do its work before it returns. With ``may_yield``, it may return a generator."""
+        return self.attempt(method, _call_method, target, method, arguments, may_yield)
 
     def complain(self, method: str, problem: str, failure: Failure | None = None) -> None:
         """Log a problem with a method."""
@@ -47,9 +47,9 @@ class PluginCalls:
             _log.error("{method} of the plug-in {name} {problem}", method=method, name=self.name, problem=problem, **details)
 
 
-def _call_method(target: Any, method: str, arguments: tuple[Any, ...]) -> Any:
+def _call_method(target: Any, method: str, arguments: tuple[Any, ...], may_yield: bool) -> Any:
     result = getattr(target, method)(*arguments)
-    if result is not None and (isgenerator(result) or iscoroutine(result)):
+    if result is not None and ((isgenerator(result) and not may_yield) or iscoroutine(result)):
         result.close()
-        raise TypeError(f"{method} must be an ordinary function, without yield or async")
+        raise TypeError(f"{method} must be an ordinary function, without {'async' if may_yield else 'yield or async'}")
     return result

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from inspect import isgenerator
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
@@ -57,6 +58,8 @@ class Subscription:
         self._slot = -1
         self._scanned: list[bytes] = []
         self._deadlines: Table | None = None  # when the value of a delivered key will change by expiry
+        self._steps: Generator[Any, Any, Any] | None = None  # the unfinished call of `keys_changed`
+        self._is_resuming = False  # whether that generator is executing
         self._start_scan()
 
     @property
@@ -110,7 +113,7 @@ class Subscription:
     @property
     def is_current(self) -> bool:
         """Whether the observer has got all keys as of the last `collect`."""
-        return not (self._queue or self._needs_reset or self._is_scanning)
+        return not (self._steps or self._queue or self._needs_reset or self._is_scanning)
 
     @property
     def has_work(self) -> bool:
@@ -153,17 +156,21 @@ class Subscription:
         self._collect_expired()
 
     def step(self) -> bool:
-        """Reset the observer, or give it some changed and some scanned keys. Returns False if it has raised an exception."""
+        """Reset the observer, resume it, or give it some changed and scanned keys. Returns False if it has raised an exception."""
         if self._needs_reset:
             self._needs_reset = False
             self._start_scan()
             return self._call("reset")
-        if self._queue and not self._deliver(self._take_changed()):
+        if self._steps is not None:
+            if not self._resume(self._steps):
+                return False
+        elif self._queue and not self._deliver(self._take_changed()):
             return False
-        if not self._scanned:
-            self._scan()
-        if self._scanned and not self._deliver(self._take_batch(self._scanned, self._scanned.pop)):
-            return False
+        if self._steps is None:
+            if not self._scanned:
+                self._scan()
+            if self._scanned and not self._deliver(self._take_batch(self._scanned, self._scanned.pop)):
+                return False
         if not self._queue:
             self._collect_expired()
         if self.is_current:
@@ -180,6 +187,9 @@ class Subscription:
         self._queue, self._queued, self._queued_bytes = deque(), set(), 0
         self._slot, self._scanned, self._deadlines = -1, [], None
         self._needs_reset = False
+        steps, self._steps = self._steps, None
+        if steps is not None and not self._is_resuming:
+            self._calls.attempt("keys_changed", steps.close)
 
     def _start_scan(self) -> None:
         """Keys that appear in other slots from now on are recorded as changes."""
@@ -241,13 +251,40 @@ class Subscription:
 
     def _call(self, method: str, *arguments: Any) -> bool:
         self._retry_at = 0.0
-        if self._calls.attempt_method(self._observer, method, *arguments)[0]:
-            return True
+        succeeded, result = self._calls.attempt_method(self._observer, method, *arguments, may_yield=method == "keys_changed")
+        if not succeeded:
+            return self._fail()
+        if isgenerator(result) and not (self._is_cancelled or self._needs_reset):
+            self._steps = result
+            return self._resume(result)
+        return True
+
+    def _resume(self, steps: Generator[Any, Any, Any]) -> bool:
+        self._is_resuming = True
+        succeeded, has_ended = self._calls.attempt("keys_changed", _advance, steps)
+        self._is_resuming = False
+        if has_ended:
+            self._steps = None
+        elif self._steps is None:
+            # It has caused a cancellation or a reset, and could not be closed while it was executing.
+            self._calls.attempt("keys_changed", steps.close)
+        return succeeded or self._fail()
+
+    def _fail(self) -> bool:
         if not self._is_cancelled:
             self.restart()
             self._retry_at = self._feed.timer() + _RESCAN_BACKOFF.delay(self._failures)
             self._failures += 1
         return False
+
+
+def _advance(steps: Generator[Any, Any, Any]) -> bool:
+    """Run one step, and return whether it was the last."""
+    for value in steps:
+        if value is not None:
+            raise TypeError(f"keys_changed can use only a bare yield, but has yielded {value!r:.80}")
+        return False
+    return True
 
 
 def _size_of(keys: list[bytes]) -> int:

@@ -82,20 +82,21 @@ def test_tasks_run_in_steps_and_a_failing_one_ends_alone():
     assert done == list(range(100))
 
 
-@pytest.mark.parametrize("kind", ["generator", "coroutine"])
-def test_observer_that_would_never_run_counts_as_failed(kind):
-    def generator(keys):
+@pytest.mark.parametrize(("method", "kind"), [("reset", "generator"), ("reset", "coroutine"), ("keys_changed", "coroutine")])
+def test_observer_that_would_never_run_counts_as_failed(method, kind):
+    def generator(*keys):
         yield
 
-    async def coroutine(keys):
+    async def coroutine(*keys):
         pass
 
     node = PluginNode(mirror=MirrorFactory(b""))
-    node.state().keys_changed = generator if kind == "generator" else coroutine
+    setattr(node.state(), method, generator if kind == "generator" else coroutine)
     node.run("SET", "k", 1)
+    node.state().subscription.restart()
     with capturedLogs() as logs, pytest.raises(CommandError, match="failed to process a key"):
         node.state().current()
-    assert "without yield or async" in str(logs[0]["log_failure"].value)
+    assert "must be an ordinary function" in str(logs[0]["log_failure"].value)
 
 
 def test_catch_up_without_yield_from_is_logged():
