@@ -111,6 +111,8 @@ def comparison(left: Operand, symbol: str, right: Operand) -> Condition:
         for value in left(match, evaluation):
             for other in others:
                 seconds = evaluation.deadline.check()
+                if evaluation.meter is not None and type(value) is type(other):
+                    evaluation.meter.count_traversal(other)
                 if compare(value, other) if compare else _is_found(value, other, seconds):
                     return True
         return False

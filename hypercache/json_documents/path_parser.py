@@ -50,6 +50,7 @@ class PathParser:
         self._nesting = 0
         self.filters_read_root = False
         """Whether a filter has a path that starts with ``$``."""
+        self.has_regex = False
 
     def parse(self) -> tuple[Segment, ...]:
         """Return the segments after the leading ``$``. Raises CommandError for invalid syntax."""
@@ -159,6 +160,7 @@ class PathParser:
         symbol = self._token(_COMPARISON)
         if not symbol:
             return conditions.existence(left)
+        self.has_regex |= symbol == "=~"
         return conditions.comparison(left, symbol, self._operand(_unescape_in_pattern if symbol == "=~" else _unescape))
 
     def _operand(self, unescape: Callable[[re.Match[str]], str]) -> conditions.Operand:

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from functools import lru_cache
+from itertools import takewhile
 from typing import Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.path_parser import PathParser
 from hypercache.json_documents.selectors import Children, Deadline, Evaluation, Match, Segment, select
+from hypercache.json_documents.stepwise import Meter, StepwiseReader, TooManyOperationsError
 from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
 
-__all__ = ["TYPE_NAME", "Path", "compile_path", "decode_document", "encode_value"]
+__all__ = [
+    "TYPE_NAME",
+    "Meter",
+    "Path",
+    "StepwiseReader",
+    "TooManyOperationsError",
+    "compile_path",
+    "decode_document",
+    "encode_value",
+]
 
 PATH_BYTES_MAX: Final = 64 << 10
 
@@ -24,6 +35,11 @@ def _single_key(segment: Segment) -> str | int | None:
     return None
 
 
+def _is_plain_name(key: str | int | None) -> bool:
+    """Return whether a key is a name that JSON text holds without escapes."""
+    return type(key) is str and key.isprintable() and '"' not in key and "\\" not in key
+
+
 class Path:
     """A parsed path.
 
@@ -34,9 +50,24 @@ class Path:
         is_root: it selects the whole document.
         is_static: it has only single names and indexes, and so at most one match.
         last_name: the member that the last segment names, or None.
+        leading_names: the members that lead from the root to the value on which all matches depend.
+        has_regex: a filter uses ``=~``.
+        segments: its steps.
     """
 
-    __slots__ = ("_filters_read_root", "_keys", "_segments", "is_legacy", "is_root", "is_static", "jsonpath", "last_name", "text")
+    __slots__ = (
+        "_filters_read_root",
+        "_keys",
+        "has_regex",
+        "is_legacy",
+        "is_root",
+        "is_static",
+        "jsonpath",
+        "last_name",
+        "leading_names",
+        "segments",
+        "text",
+    )
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -45,17 +76,20 @@ class Path:
             text = "$" if text in ("", ".") else "$" + text if text[0] == "." else "$." + text
         self.jsonpath = text
         parser = PathParser(text)
-        self._segments = parser.parse()
+        self.segments = parser.parse()
         self._filters_read_root = parser.filters_read_root
-        self._keys: list[Any] = [_single_key(each) for each in self._segments]
-        self.is_root = not self._segments
+        self._keys: list[Any] = [_single_key(each) for each in self.segments]
+        self.is_root = not self.segments
         self.is_static = None not in self._keys
         self.last_name: str | None = self._keys[-1] if self._keys and isinstance(self._keys[-1], str) else None
+        self.leading_names: tuple[str, ...] = () if self._filters_read_root else tuple(takewhile(_is_plain_name, self._keys))
+        self.has_regex = parser.has_regex
 
-    def find(self, document: Any) -> list[Any]:
-        """Return the matching values of a decoded document. Raises CommandError at the limits for time and matches."""
+    def find(self, document: Any, meter: Meter | None = None) -> list[Any]:
+        """Return the matching values of a decoded document. Raises CommandError at a limit; a meter replaces that for time."""
         if not self.is_static:
-            return [each.get() for each in self.matches(Match([document], 0), Deadline())]
+            root = Match([document], 0)
+            return [each.get() for each in select(self.segments, root, Evaluation(root, meter or Deadline(), meter))]
         for key in self._keys:
             if type(document) is not (dict if type(key) is str else list):
                 return []
@@ -69,13 +103,13 @@ class Path:
         """Return the positions of the matching values. The root must be undecoded or fully decoded."""
         if self._filters_read_root:
             root.decoded()
-        return select(self._segments, root, Evaluation(root, deadline))
+        return select(self.segments, root, Evaluation(root, deadline))
 
     def parents(self, root: Match, deadline: Deadline) -> list[Match]:
         """Like `matches`, without the last segment."""
         if self._filters_read_root:
             root.decoded()
-        return select(self._segments[:-1], root, Evaluation(root, deadline))
+        return select(self.segments[:-1], root, Evaluation(root, deadline))
 
 
 def _compile(text: bytes) -> Path:

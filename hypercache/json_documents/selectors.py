@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from time import monotonic
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw, Struct
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.text import DAMAGED, DEPTH_MAX, decode_document, decode_level
+
+if TYPE_CHECKING:
+    from hypercache.json_documents.stepwise import Meter
 
 SECONDS_MAX: Final = 5.0
 """The time limit for one command."""
@@ -83,6 +86,7 @@ class Evaluation(Struct, gc=False):
 
     root: Match
     deadline: Deadline
+    meter: Meter | None = None  # only for a decoded document
 
 
 Condition = Callable[[Match, Evaluation], bool]
@@ -162,6 +166,8 @@ def select(segments: Iterable[Segment], start: Match, evaluation: Evaluation) ->
         selected: list[Match] = []
         for match in matches:
             check()
+            if evaluation.meter is not None:
+                evaluation.meter.count_selection(segment, match.get())
             for each in segment.select(match, evaluation):
                 selected.append(each)
                 if len(selected) > MATCHES_MAX:

@@ -18,7 +18,7 @@ from hypercache.search.vector_support import require_numpy
 from hypercache.store_plugins import StoreView, state_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from hypercache.resp.session import Session
 
@@ -43,10 +43,10 @@ class Indexer:
         self._hash_fields = [field.identifier for field in schema.fields.values()]
         self.subscription = view.subscribe(schema.prefixes, self)
 
-    def keys_changed(self, keys: list[bytes]) -> None:
+    def keys_changed(self, keys: list[bytes]) -> Iterator[None]:
         """Index the current values of keys."""
         for key in keys:
-            self.index.update(key, read_content(self.view, self.index.schema, key, self._hash_fields))
+            yield from self.index.update(key, read_content(self.view, self.index.schema, key, self._hash_fields))
 
     def reset(self) -> None:
         """Start again with an empty index."""

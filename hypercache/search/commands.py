@@ -112,7 +112,10 @@ def ft_dropindex(session: Session, args: list[bytes]) -> Any:
         return Shares(list_keys, [name, definition, start, b"%d" % DELETE_BATCH_COUNT], delete_batch)
 
     def delete_batch(replies: list[bytes]) -> Generator[Any, Any, bytes | Shares]:
-        keys = sorted(key for answer in decode_answers(replies, list[bytes]) for key in answer)[:DELETE_BATCH_COUNT]
+        answers = decode_answers(replies, list[bytes])
+        # A primary with a full answer may have more keys after its last one.
+        end = min((answer[-1] for answer in answers if len(answer) >= DELETE_BATCH_COUNT), default=None)
+        keys = sorted(key for answer in answers for key in answer if end is None or key <= end)
         if not keys:
             return (yield from drop_definition())
         decode_reply((yield call(session, b"DEL", *keys)))
@@ -159,7 +162,7 @@ def _page(session: Session, request: Request, total: int, keys: list[bytes], ans
         found = {key: result for each in answers for key, result in (each.results or {}).items()}
         results = [found[key] for key in keys if key in found]
     else:
-        results = [encode_result(request.resp, key, None) for key in keys]
+        results = [encode_result(request.resp, key, b"") for key in keys]
     check_reply_size(session, sum(map(len, results)))
     return search_reply(request.resp, total - (len(keys) - len(results)), results, has_content=request.has_content)
 

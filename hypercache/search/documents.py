@@ -2,26 +2,63 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.json_documents.paths import TYPE_NAME, Path, compile_path, decode_document, encode_value
+from hypercache.json_documents.paths import (
+    TYPE_NAME,
+    Meter,
+    Path,
+    StepwiseReader,
+    TooManyOperationsError,
+    decode_document,
+    encode_value,
+)
 from hypercache.search.arguments import decode, encode, quoted, to_number
-from hypercache.search.schema import NUMERIC, TAG, Field, Schema, VectorType
+from hypercache.search.limits import (
+    COMPARISON_BYTES,
+    PATH_OPERATIONS_MAX_COUNT,
+    SMALL_DOCUMENT_BYTES,
+    SMALL_JSON_BYTES,
+    SMALL_OPERATIONS_COUNT,
+    SORT_VALUE_MAX_LENGTH,
+    STEP_READ_BYTES,
+    STEP_TERMS_COUNT,
+    VECTOR_MIN_BYTES,
+)
+from hypercache.search.schema import NUMERIC, TAG, Field, Schema, VectorType, compile_field_path
 from hypercache.search.text import fold_case, join_words
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterable, Mapping
 
     from hypercache.store_plugins import StoreView
 
 WHOLE_DOCUMENT: Final = b"$"
+INVALID_JSON: Final = "the document is not valid JSON"
+
+# Testing one value of a field costs about as much as searching this much text.
+_TERM_BYTES: Final = 32
 
 Content = dict[bytes, bytes] | bytes
 """The fields of a hash, or the text of a JSON document."""
 SortValue = float | bytes | None
+
+
+class Source(msgspec.Struct, frozen=True, gc=False):
+    """One field of a large document: its values, how to recognize that they are unchanged, and its share of the limits."""
+
+    value: Any
+    sort_value: SortValue
+    digest: bytes  # of the hash field, or of the JSON text below the path's leading names
+    strings_digest: bytes  # of the matches of the path if they are strings, or empty
+    size: int
+    terms: int
+    operations: int
 
 
 class Document(msgspec.Struct, frozen=True, eq=False, gc=False):
@@ -33,12 +70,16 @@ class Document(msgspec.Struct, frozen=True, eq=False, gc=False):
         values: by field position, None if the field is missing. Otherwise a tuple of tags, numbers or
             `hypercache.search.vectors.Vector` objects, or for text the result of `hypercache.search.text.join_words`.
         sort_values: by field position, what SORTBY compares.
+        weight: the further comparisons that testing a field may cost; 0 for most documents.
+        sources: by field position, if the document was extracted in steps.
     """
 
     key: bytes
     slot: int
     values: tuple[Any, ...]
     sort_values: tuple[SortValue, ...]
+    weight: int = 0
+    sources: tuple[Source, ...] = ()
 
 
 def read_content(view: StoreView, schema: Schema, key: bytes, fields: Iterable[bytes] | None) -> Content | None:
@@ -46,48 +87,93 @@ def read_content(view: StoreView, schema: Schema, key: bytes, fields: Iterable[b
     return view.read_blob(key, TYPE_NAME) if schema.is_json else view.read_hash(key, fields)
 
 
-def extract(schema: Schema, key: bytes, slot: int, content: Content) -> Document:
-    """Return the indexed values of a key. Raises ValueError with the reason if they do not fit the schema."""
-    try:
-        root = decode_document(content) if isinstance(content, bytes) else content
-    except CommandError:
-        raise ValueError("the document is not valid JSON") from None
-    converted = []
+def weight_of(size: int, terms: int) -> int:
+    """Return `Document.weight` for the bytes and the number of a document's values."""
+    return (size + terms * _TERM_BYTES) // COMPARISON_BYTES
+
+
+def extract(schema: Schema, key: bytes, slot: int, content: Content, meter: Meter) -> Document | None:
+    """Return the indexed values of a key, or None if that is too much for one step. ``meter`` gets the cost.
+
+    Raises ValueError with the reason if the values do not fit the schema.
+    """
+    root: Any = content
+    if isinstance(content, bytes):
+        if len(content) > SMALL_JSON_BYTES:
+            return None
+        try:
+            root = decode_document(content)
+        except CommandError:
+            raise ValueError(INVALID_JSON) from None
+    values, sort_values, size, terms = [], [], 0, 0
     for field in schema.fields.values():
         try:
-            found = _find(field, root)
-            converted.append((None, None) if found is None else _convert(field, found))
+            if field.path is not None:
+                found = _find(field, field.path.find(root, meter), meter)
+            else:
+                found = [root[field.identifier]] if field.identifier in root else None
+            value = sort_value = None
+            if found is not None:
+                if field.vector is not None:
+                    size += len(found) * (VECTOR_MIN_BYTES + field.vector.dimensions)
+                else:
+                    for each in found:
+                        size += len(each) + 1 if type(each) is bytes or type(each) is str else 4
+                if size > SMALL_DOCUMENT_BYTES:
+                    return None
+                value, sort_value = convert(field, found)
+                if type(value) is tuple:
+                    terms += len(value)
+        except TooManyOperationsError:
+            return None
         except (CommandError, ValueError, OverflowError) as error:
+            meter.used += size
             raise ValueError(f"field {quoted(field.name)}: {error}") from None
-    return Document(key, slot, *zip(*converted, strict=True))
+        values.append(value)
+        sort_values.append(sort_value)
+    return Document(key, slot, tuple(values), tuple(sort_values), weight_of(size, terms))
 
 
-def _find(field: Field, root: Any) -> list[Any] | None:
+def has_several(field: Field, match: Any) -> bool:
+    """Return whether a match of a field's path is an array of values."""
+    return type(match) is list and (field.vector is None or not match or type(match[0]) is list)
+
+
+def _find(field: Field, matches: list[Any], meter: Meter) -> list[Any] | None:
     """Return a field's values with arrays flattened and without nulls, or None if the field is missing."""
-    if field.path is None:
-        return [root[field.identifier]] if field.identifier in root else None
-    matches = [match for match in field.path.find(root) if match is not None]
-    if not matches:
-        return None
-    values = []
+    values: list[Any] = []
+    is_missing = True
     for match in matches:
-        is_several = isinstance(match, list) and (field.vector is None or not match or isinstance(match[0], list))
-        values += [each for each in match if each is not None] if is_several else [match]
-    return values
+        if match is not None:
+            is_missing = False
+            if type(match) is list and has_several(field, match):
+                meter.spend(len(match))
+                values += [each for each in match if each is not None]
+            else:
+                values.append(match)
+    return None if is_missing else values
 
 
-def _convert(field: Field, found: list[Any]) -> tuple[Any, SortValue]:
+def convert(field: Field, found: list[Any]) -> tuple[Any, SortValue]:
+    """Return a field's entries of `Document.values` and `Document.sort_values`."""
     if field.vector is not None:
         return _vectors(field.vector, found), None
     if field.type == NUMERIC:
         numbers = tuple(map(_number, found))
         return numbers, numbers[0] if numbers else None
-    strings = [_string(field, value) for value in found]
-    keeps_case = "SORTABLE" not in field.flags or "UNF" in field.flags or "CASESENSITIVE" in field.flags
-    sort_value = encode(strings[0] if keeps_case else fold_case(strings[0])) if strings else None
+    strings = [to_string(field, found[0])] if len(found) == 1 else [to_string(field, value) for value in found]
+    sort_value = sort_value_of(field, strings[0]) if strings else None
     if "NOINDEX" in field.flags:
         return (), sort_value
     return _tags(field, strings) if field.type == TAG else join_words(strings), sort_value
+
+
+def sort_value_of(field: Field, value: str | bytes) -> bytes:
+    """Return what SORTBY compares of a string."""
+    # A character has at most 4 bytes.
+    start = (value if isinstance(value, str) else decode(value[: 4 * SORT_VALUE_MAX_LENGTH]))[:SORT_VALUE_MAX_LENGTH]
+    keeps_case = "SORTABLE" not in field.flags or "UNF" in field.flags or "CASESENSITIVE" in field.flags
+    return encode(start if keeps_case else fold_case(start))
 
 
 def _vectors(vector_type: VectorType, found: list[Any]) -> tuple[Any, ...]:
@@ -105,7 +191,8 @@ def _number(value: Any) -> float:
     return number
 
 
-def _string(field: Field, value: Any) -> str:
+def to_string(field: Field, value: Any) -> str:
+    """Return a value of a tag or text field as text."""
     if isinstance(value, str):
         return value
     if isinstance(value, bytes):
@@ -117,9 +204,12 @@ def _string(field: Field, value: Any) -> str:
 
 def _tags(field: Field, strings: list[str]) -> tuple[str, ...]:
     if field.separator:
-        strings = [part for string in strings for part in string.split(field.separator)]
-    tags = {normalize_tag(field, string) for string in strings}
-    return tuple(tags if "INDEXEMPTY" in field.flags else tags - {""})
+        strings = field.separator.join(strings).split(field.separator) if strings else []
+    stripped = map(str.strip, strings)
+    tags = set(stripped if "CASESENSITIVE" in field.flags else map(fold_case, stripped))
+    if "INDEXEMPTY" not in field.flags:
+        tags.discard("")
+    return tuple(tags)
 
 
 def normalize_tag(field: Field, tag: str) -> str:
@@ -141,7 +231,7 @@ class Projection:
             source: schema.fields[source].identifier if source in schema.fields else source for source in (returned or {}).values()
         }
         self._paths: dict[bytes, Path] = {
-            source: compile_path(identifier)
+            source: compile_field_path(identifier)
             for source, identifier in self._identifiers.items()
             if schema.is_json and identifier != WHOLE_DOCUMENT and (source in schema.fields or source.startswith(b"$"))
         }
@@ -151,21 +241,40 @@ class Projection:
         """The fields of a hash that `fields` needs; None for all."""
         return None if self._returned is None else self._identifiers.values()
 
-    def fields(self, content: Content, distances: Mapping[bytes, bytes]) -> Sequence[tuple[bytes, bytes]]:
-        """Return the names and values for one document. Missing fields are left out."""
+    def fields(
+        self, content: Content, distances: Mapping[bytes, bytes], check_size: Callable[[int], None]
+    ) -> Generator[None, None, Iterable[tuple[bytes, bytes]]]:
+        """Return the names and values for one document. Missing fields are left out. ``check_size`` may refuse a size."""
         stored = {WHOLE_DOCUMENT: content} if isinstance(content, bytes) else content
         if self._returned is None:
-            return [*distances.items(), *(pair for pair in stored.items() if pair[0] not in distances)]
-        root = decode_document(content) if self._paths and isinstance(content, bytes) else None
-        values: dict[bytes, bytes | None] = {}
+            return chain(distances.items(), (pair for pair in stored.items() if pair[0] not in distances))
+        values = (yield from self._first_matches(content, check_size)) if self._paths and isinstance(content, bytes) else {}
         for source, identifier in self._identifiers.items():
             if source in distances:
                 values[source] = distances[source]
-            else:
-                values[source] = _first_match(self._paths[source], root) if source in self._paths else stored.get(identifier)
+            elif source not in self._paths:
+                values[source] = stored.get(identifier)
         return [(name, value) for name, source in self._returned.items() if (value := values[source]) is not None]
 
+    def _first_matches(self, text: bytes, check_size: Callable[[int], None]) -> Generator[None, None, dict[bytes, bytes | None]]:
+        values: dict[bytes, bytes | None]
+        if len(text) <= SMALL_JSON_BYTES and len(text) * len(self._paths) <= 16 * STEP_READ_BYTES:
+            root, meter = decode_document(text), Meter(SMALL_OPERATIONS_COUNT)
+            with suppress(TooManyOperationsError):
+                values = {source: _encode_first(path.find(root, meter)) for source, path in self._paths.items()}
+                if meter.used > STEP_TERMS_COUNT // 8:
+                    yield
+                return values
+        reader, meter, values, size = StepwiseReader(text, self._paths.values()), Meter(PATH_OPERATIONS_MAX_COUNT), {}, 0
+        for source, path in self._paths.items():
+            values[source] = _encode_first((yield from reader.find(path, meter, only_first=True)))
+            size += len(values[source] or b"")
+            check_size(size)
+            yield
+        yield from reader.release()
+        return values
 
-def _first_match(path: Path, root: Any) -> bytes | None:
-    value = next(iter(path.find(root)), None)
+
+def _encode_first(matches: list[Any]) -> bytes | None:
+    value = matches[0] if matches else None
     return None if value is None else encode(value) if isinstance(value, str) else encode_value(value)

@@ -17,7 +17,7 @@ from hypercache.search.query import EVERYTHING, SCAN_SPEEDUP, Nearest, Query
 from hypercache.search.schema import VECTOR
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Generator, Iterable, Iterator, Sequence
 
     from hypercache.search.index import Index, Slots, Snapshot
     from hypercache.search.request import Request
@@ -80,6 +80,28 @@ def batch_size(query: Query) -> int:
     return max(1, min(STEP_KEYS_COUNT, STEP_COMPARISONS_COUNT // query.cost()))
 
 
+def split_by_weight(query: Query, batches: Iterable[list[Document]]) -> Iterator[list[Document]]:
+    """Split batches so that each can be tested in one step, or is a single document."""
+    limit = STEP_COMPARISONS_COUNT // query.cost()
+    for documents in batches:
+        start = weight = 0
+        for number, each in enumerate(documents):
+            weight += each.weight
+            if weight > limit and number > start:
+                yield documents[start:number]
+                start, weight = number, each.weight
+        yield documents[start:]
+
+
+def select_in_steps(query: Query, documents: list[Document]) -> Generator[None, None, list[Document]]:
+    """Return the matches in a batch of `split_by_weight`."""
+    if len(documents) != 1 or documents[0].weight * query.cost() <= STEP_COMPARISONS_COUNT:
+        return query.condition.select(documents)
+    is_match = yield from query.condition.test_in_steps(documents[0])
+    yield
+    return documents if is_match else []
+
+
 def first_keys(index: Index, owned: Slots, start: bytes, count: int) -> Generator[None, None, list[bytes]]:
     """Return the first keys of the given slots from ``start`` on, as they are at the first step."""
     keys: list[bytes] = []
@@ -127,10 +149,10 @@ class Search:
         total = 0
         hits: list[Hit] = []
         last: Hit | None = None  # no hit after this one can be among the best
-        for number, documents in enumerate(batches):
+        for number, documents in enumerate(split_by_weight(self._query, batches) if snapshot.has_weight else batches):
             if number:
                 yield
-            matches = condition.select(documents)
+            matches = yield from select_in_steps(self._query, documents)
             total += len(matches)
             if wanted:
                 hits += _hits_before(last, matches, self._sort_values(matches), is_descending)
@@ -149,10 +171,12 @@ class Search:
             candidates = condition.candidates(self._index)
         else:
             candidates = vectors.keys_near(nearest.distance.target, lambda: farthest)
-        for number, documents in enumerate(snapshot.read(candidates, batch_size(self._query))):
+        batches = snapshot.read(candidates, batch_size(self._query))
+        for number, documents in enumerate(split_by_weight(self._query, batches) if snapshot.has_weight else batches):
             if number or not documents:
                 yield
-            near = [each for each in nearest.distance.measure(condition.select(documents)) if each[0] <= farthest]
+            matches = yield from select_in_steps(self._query, documents)
+            near = [each for each in nearest.distance.measure(matches) if each[0] <= farthest]
             if self._sort_distance is nearest.distance:
                 values: Sequence[SortValue] = [distance for distance, _ in near]
             else:

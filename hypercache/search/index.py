@@ -9,15 +9,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sortedcontainers import SortedList
 
+from hypercache.json_documents.paths import Meter
 from hypercache.resp.shares import key_slot
 from hypercache.search.documents import Content, Document, extract
-from hypercache.search.limits import STEP_KEYS_COUNT
-from hypercache.search.postings import Postings, clear_in_steps, pages
+from hypercache.search.large_documents import Extraction, distinct_terms
+from hypercache.search.limits import SMALL_OPERATIONS_COUNT, STEP_COMPARISONS_COUNT, STEP_KEYS_COUNT, STEP_TERMS_COUNT
+from hypercache.search.postings import Postings, clear_in_steps, pages, slices
 from hypercache.search.schema import TEXT, Field, Schema
 from hypercache.search.text import distinct_words
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Generator, Iterable, Iterator, Sequence
 
     from hypercache.search.vectors import VectorIndex
 
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 _DOCUMENT_BYTES: Final = 250
 _FIELD_BYTES: Final = 64
 _VALUE_BYTES: Final = 40
+# Indexing costs about this many operations of a path for each unit of `Document.weight`.
+_OPERATIONS_PER_WEIGHT: Final = 512
 # How many of the latest failures FT.INFO examines to find one in a slot of this node.
 _FAILURES_EXAMINED_COUNT: Final = 1000
 
@@ -49,6 +53,10 @@ class Index:
         self._failures_by_slot: Counter[int] = Counter()
         self._snapshots: list[Snapshot] = []
         self._own_bytes = 0
+        self._fingerprints: dict[bytes, bytes] = {}  # of the large documents and failures; see `Extraction.fingerprint`
+        self._meter = Meter(SMALL_OPERATIONS_COUNT)
+        self._step_operations = 0  # the cost of the small documents since the last yield
+        self.weight = 0  # the sum for all documents
         for field in schema.fields.values():
             if field.vector is not None:
                 from hypercache.search.vectors import VectorIndex
@@ -62,21 +70,49 @@ class Index:
         """The approximate size."""
         return self._own_bytes + sum(part.used_bytes for parts in (self.postings, self.vectors) for part in parts.values())
 
-    def update(self, key: bytes, content: Content | None) -> None:
-        """Index the current value of a key, or remove the key if ``content`` is None."""
-        old, new = self.documents.get(key), None
+    def update(self, key: bytes, content: Content | None) -> Iterator[None]:
+        """Index the current value of a key, or remove the key if ``content`` is None. Updates must not overlap.
+
+        It yields between the steps of a large document, and after many small ones. If it is closed early, only `dispose` works.
+        """
+        old, new, reason, fingerprint, meter = self.documents.get(key), None, None, None, self._meter
         if old is not None:
             key = old.key  # all postings share one bytes object
+        meter.used = 0
+        if content is not None:
+            extraction = None
+            try:
+                new = extract(self.schema, key, key_slot(key), content, meter)
+                if new is None:
+                    extraction = Extraction(self.schema, content)
+                    fingerprint = yield from extraction.fingerprint()
+                    if fingerprint == self._fingerprints.get(key):
+                        return
+                    new = yield from extraction.document(key, key_slot(key), old)
+            except ValueError as error:
+                reason = str(error)
+            if extraction is not None:
+                yield from extraction.release()
+        if fingerprint is not None:
+            self._fingerprints[key] = fingerprint
+        elif self._fingerprints:
+            self._fingerprints.pop(key, None)
         if self._failures.pop(key, None) is not None:
             self._count_failure(key, -1)
-        if content is not None:
-            try:
-                new = extract(self.schema, key, key_slot(key), content)
-            except ValueError as error:
-                self._failures[key] = str(error)
-                self._count_failure(key, 1)
-        if old is not None or new is not None:
-            self._replace(key, old, new)
+        if reason is not None:
+            self._failures[key] = reason
+            self._count_failure(key, 1)
+        if (old is not None and old.sources) or (new is not None and new.sources):
+            yield from self._replace_in_steps(key, old, new)
+        elif old is not None or new is not None:
+            for field in self.schema.fields.values():
+                self._replace_value(field, key, old and old.values[field.position], new and new.values[field.position])
+            self._replace_document(key, old, new)
+        weight = (old.weight if old else 0) + (new.weight if new else 0)
+        self._step_operations += meter.used + 4 * len(self.schema.fields) + weight * _OPERATIONS_PER_WEIGHT
+        if self._step_operations > SMALL_OPERATIONS_COUNT:
+            self._step_operations = 0
+            yield
 
     def key_pages(self, start: bytes | None = None) -> Iterator[list[bytes]]:
         """Yield the keys in order, in pages. The index may change in between."""
@@ -116,15 +152,42 @@ class Index:
         while self._keys:
             del self._keys[-STEP_KEYS_COUNT:]
             yield
-        yield from clear_in_steps(self.documents)
+        while self.documents:
+            weight = 0
+            while self.documents and weight < STEP_COMPARISONS_COUNT:
+                weight += STEP_COMPARISONS_COUNT // STEP_KEYS_COUNT + self.documents.popitem()[1].weight
+            yield
+        yield from clear_in_steps(self._fingerprints)
         yield from clear_in_steps(self._failures)
 
-    def _replace(self, key: bytes, old: Document | None, new: Document | None) -> None:
+    def _replace_in_steps(self, key: bytes, old: Document | None, new: Document | None) -> Iterator[None]:
+        """Add the new terms, replace the document, then remove the old terms. So the candidates always include each match."""
+        obsolete: dict[int, dict[Any, None]] = {}
+        old_vectors = []
+        for position in (*self.postings, *self.vectors):
+            before, after = (old and old.values[position]) or (), (new and new.values[position]) or ()
+            if before is after:
+                continue
+            if position in self.vectors:
+                old_vectors.append((self.vectors[position], before))
+                for part in slices(after, STEP_KEYS_COUNT):
+                    self.vectors[position].add(key, part)
+                    yield
+            else:
+                obsolete[position] = yield from _add_terms(self.postings[position], key, before, after)
+        self._replace_document(key, old, new)
+        for position, terms in obsolete.items():
+            while terms:
+                self.postings[position].remove(key, _pop_terms(terms))
+                yield
+        for vectors, before in old_vectors:
+            for part in slices(before, STEP_KEYS_COUNT):
+                vectors.remove(part)
+                yield
+
+    def _replace_document(self, key: bytes, old: Document | None, new: Document | None) -> None:
         for snapshot in self._snapshots:
             snapshot.replaced.setdefault(key, old)
-        for field in self.schema.fields.values():
-            position = field.position
-            self._replace_value(field, key, old and old.values[position], new and new.values[position])
         if old is not None:
             self._count_document(old, -1)
         else:
@@ -151,17 +214,33 @@ class Index:
 
     def _count_document(self, document: Document, sign: int) -> None:
         size = _DOCUMENT_BYTES + len(document.key)
-        for value, sort_value in zip(document.values, document.sort_values, strict=True):
+        for value in document.values:
             if value is not None:
-                size += _FIELD_BYTES + len(value) * (1 if isinstance(value, str) else _VALUE_BYTES)
-            if isinstance(sort_value, bytes):
+                size += _FIELD_BYTES + len(value) * (1 if type(value) is str else _VALUE_BYTES)
+        for sort_value in document.sort_values:
+            if type(sort_value) is bytes:
                 size += _VALUE_BYTES + len(sort_value)
         self._own_bytes += sign * size
+        self.weight += sign * document.weight
         self._documents_by_slot[document.slot] += sign
 
     def _count_failure(self, key: bytes, sign: int) -> None:
         self._own_bytes += sign * (_DOCUMENT_BYTES + len(key))
         self._failures_by_slot[key_slot(key)] += sign
+
+
+def _pop_terms(terms: dict[Any, None]) -> list[Any]:
+    return [terms.popitem()[0] for _ in range(min(len(terms), STEP_TERMS_COUNT))]
+
+
+def _add_terms(postings: Postings, key: bytes, before: Any, after: Any) -> Generator[None, None, dict[Any, None]]:
+    """Add the terms that only the value ``after`` has, and return those that only ``before`` has."""
+    old_terms = yield from distinct_terms(before)
+    new_terms = yield from distinct_terms(after)
+    while new_terms:
+        postings.add(key, [term for term in _pop_terms(new_terms) if old_terms.pop(term, True)])
+        yield
+    return old_terms
 
 
 def _total(counts: Counter[int], owned: Sequence[int]) -> int:
@@ -174,6 +253,7 @@ class Snapshot:
     def __init__(self, index: Index, owned: Slots) -> None:
         self._index = index
         self._owned = owned
+        self.has_weight = index.weight > 0  # whether any document has
         self.replaced: dict[bytes, Document | None] = {}  # None if the key was added later
 
     def read(self, candidates: Iterable[list[bytes]], batch_size: int) -> Iterator[list[Document]]:
@@ -197,9 +277,9 @@ class Snapshot:
             yield documents if owned is None else [each for each in documents if owned[each.slot]]
 
     def _read(self, keys: list[bytes], seen: set[bytes], batch_size: int) -> Iterator[list[Document]]:
-        current, replaced, owned = self._index.documents, self.replaced, self._owned
+        current, replaced, owned = self._index.documents.get, self.replaced, self._owned
         for start in range(0, len(keys) or 1, batch_size):
             unseen = set(keys[start : start + batch_size]) - seen
             seen |= unseen
-            documents = [replaced[key] if key in replaced else current[key] for key in unseen]
+            documents = [replaced[key] if key in replaced else current(key) for key in unseen]
             yield [each for each in documents if each is not None and (owned is None or owned[each.slot])]

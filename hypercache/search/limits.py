@@ -14,9 +14,29 @@ QUERY_TERMS_MAX_COUNT: Final = 16_384
 QUERY_TIMEOUT_SECONDS: Final = 5.0
 DELETE_TIMEOUT_SECONDS: Final = 3600.0
 
+# A key that exceeds one of these is an indexing failure. They apply to all indexed fields of a document together.
+DOCUMENT_MAX_BYTES: Final = 16 * 1024 * 1024
+# Strings, tags, numbers, vectors and distinct words.
+DOCUMENT_TERMS_MAX_COUNT: Final = 1_000_000
+PATH_OPERATIONS_MAX_COUNT: Final = 10_000_000
+# A smaller vector counts as this size, which limits the time to measure the vectors of one document.
+VECTOR_MIN_BYTES: Final = 256
+# SORTBY compares this many characters.
+SORT_VALUE_MAX_LENGTH: Final = 4096
+
+# A document is indexed in one step if its values, its JSON text and the operations of its paths are within these limits.
+SMALL_DOCUMENT_BYTES: Final = 32 * 1024
+SMALL_JSON_BYTES: Final = 256 * 1024
+SMALL_OPERATIONS_COUNT: Final = 10_000
+# What one step processes of a larger document.
+STEP_TEXT_BYTES: Final = 16 * 1024
+STEP_TERMS_COUNT: Final = 1024
+# Testing this much of a document counts as one more comparison.
+COMPARISON_BYTES: Final = 2048
+
 # How long FT.INFO waits for a scan of the existing keys before it reports the progress.
 INFO_WAIT_SECONDS: Final = 0.25
-# The keys that FT.DROPINDEX DD deletes with one command.
+# The keys that FT.DROPINDEX DD gets from each primary in one round.
 DELETE_BATCH_COUNT: Final = 500
 # A search lets other clients run after this many keys or terms, or fewer if its query is expensive.
 STEP_KEYS_COUNT: Final = 256

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sortedcontainers import SortedList
 
-from hypercache.search.limits import STEP_KEYS_COUNT
+from hypercache.search.limits import STEP_KEYS_COUNT, STEP_READ_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 _TERM_BYTES: Final = 48
 _SHARED_TERM_BYTES: Final = 184
 _ENTRY_BYTES: Final = 36
+_STRING_BYTES: Final = sys.getsizeof("")
+_NUMBER_BYTES: Final = sys.getsizeof(0.0)
 
 
 def pages(items: SortedList[Any], low: Any = None, high: Any = None) -> Iterator[list[Any]]:
@@ -25,6 +27,11 @@ def pages(items: SortedList[Any], low: Any = None, high: Any = None) -> Iterator
     while page:
         yield page
         page = list(islice(items.irange(page[-1], high, inclusive=(False, True)), STEP_KEYS_COUNT))
+
+
+def slices(items: Any, size: int) -> Iterator[Any]:
+    """Yield a sequence in parts of ``size`` items."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def clear_in_steps(items: dict[Any, Any]) -> Iterator[None]:
@@ -103,7 +110,11 @@ class Postings:
     def keys_in_range(self, low: Any, high: Any, accepts: Callable[[Any], bool] | None = None) -> Iterator[list[bytes]]:
         """Like `keys_of`, for the accepted terms from ``low`` to ``high``. None means no limit."""
         for page in pages(self._terms, low, high):
-            yield from self.keys_of(page if accepts is None else filter(accepts, page))
+            if accepts is None:
+                yield from self.keys_of(page)
+            else:
+                for part in slices(page, 1) if sum(map(len, page)) > STEP_READ_BYTES else (page,):
+                    yield from self.keys_of(filter(accepts, part))
 
     def dispose(self) -> Iterator[None]:
         """Free the memory in steps."""
@@ -114,4 +125,4 @@ class Postings:
 
 
 def _size(term: str | float) -> int:
-    return sys.getsizeof("") + len(term) if isinstance(term, str) else sys.getsizeof(term)
+    return _STRING_BYTES + len(term) if type(term) is str else _NUMBER_BYTES

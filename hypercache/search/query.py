@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.search.postings import slices
 from hypercache.search.text import BOUNDARY
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
 
     from hypercache.search.documents import Document
     from hypercache.search.index import Index
@@ -25,6 +26,8 @@ SCAN_SPEEDUP: Final = 8
 _LAST_CHARACTER: Final = "\U0010ffff"
 # The vector elements that cost about as much as one comparison in Python.
 _ELEMENTS_PER_COMPARISON: Final = 32
+# The tags or numbers of a large document that one step tests.
+_STEP_VALUES_COUNT: Final = 8192
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -33,6 +36,11 @@ class Condition(msgspec.Struct, frozen=True):
     def select(self, documents: list[Document]) -> list[Document]:
         """Return the documents that match."""
         return documents
+
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        """Return whether a large document matches. One step reads at most one field."""
+        yield
+        return bool(self.select([document]))
 
     def candidates(self, index: Index) -> Iterator[list[bytes]]:
         """Yield batches that include the keys of all matches. The index may change between batches."""
@@ -50,6 +58,15 @@ class Condition(msgspec.Struct, frozen=True):
 EVERYTHING: Final = Condition()
 
 
+def _test_values(condition: Condition, position: int, document: Document) -> Generator[None, None, bool]:
+    """Implement `Condition.test_in_steps` for a condition that one tag or number satisfies."""
+    for part in slices(document.values[position] or (), _STEP_VALUES_COUNT):
+        yield
+        if condition.select([msgspec.structs.replace(document, values=(None,) * position + (part,))]):
+            return True
+    return False
+
+
 class Intersection(Condition, frozen=True):
     """``a b``."""
 
@@ -59,6 +76,12 @@ class Intersection(Condition, frozen=True):
         for operand in self.operands:
             documents = documents and operand.select(documents)
         return documents
+
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        for operand in self.operands:
+            if not (yield from operand.test_in_steps(document)):
+                return False
+        return True
 
     def candidates(self, index: Index) -> Iterator[list[bytes]]:
         return min(self.operands, key=lambda operand: operand.estimate(index)).candidates(index)
@@ -77,6 +100,12 @@ class Union(Condition, frozen=True):
 
     def select(self, documents: list[Document]) -> list[Document]:
         return list({each.key: each for operand in self.operands for each in operand.select(documents)}.values())
+
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        for operand in self.operands:
+            if (yield from operand.test_in_steps(document)):
+                return True
+        return False
 
     def candidates(self, index: Index) -> Iterator[list[bytes]]:
         for operand in self.operands:
@@ -97,6 +126,9 @@ class Negation(Condition, frozen=True):
     def select(self, documents: list[Document]) -> list[Document]:
         excluded = {each.key for each in self.operand.select(documents)}
         return [each for each in documents if each.key not in excluded]
+
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        return not (yield from self.operand.test_in_steps(document))
 
     def cost(self) -> int:
         return 1 + self.operand.cost()
@@ -128,6 +160,9 @@ class NumberRange(Condition, frozen=True):
                     break
         return matches
 
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        return _test_values(self, self.position, document)
+
     def candidates(self, index: Index) -> Iterator[list[bytes]]:
         return index.postings[self.position].keys_in_range(self.low, self.high)
 
@@ -144,6 +179,9 @@ class Tags(Condition, frozen=True):
     def select(self, documents: list[Document]) -> list[Document]:
         position, lacks_all = self.position, self.tags.isdisjoint
         return [each for each in documents if not lacks_all(each.values[position] or ())]
+
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        return _test_values(self, self.position, document)
 
     def candidates(self, index: Index) -> Iterator[list[bytes]]:
         return index.postings[self.position].keys_of(self.tags)
@@ -183,6 +221,9 @@ class TagPattern(Pattern, frozen=True):
 
     def select(self, documents: list[Document]) -> list[Document]:
         return [each for each in documents if any(map(self.accepts, each.values[self.position] or ()))]
+
+    def test_in_steps(self, document: Document) -> Generator[None, None, bool]:
+        return _test_values(self, self.position, document)
 
 
 class WordPattern(Pattern, frozen=True):

@@ -8,10 +8,11 @@ import msgspec
 
 from hypercache.resp.replies import array, bulk, bulks, double, integer, mapping, simple
 from hypercache.search.arguments import encode
+from hypercache.search.limits import STEP_READ_BYTES
 from hypercache.search.schema import TAG, TEXT, Field, Schema
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 
 _MIB: Final = 1024 * 1024
 _NO_FAILURE: Final = (b"N/A", b"N/A")
@@ -38,12 +39,26 @@ def format_distance(distance: float) -> bytes:
     return b"%.12g" % distance
 
 
-def encode_result(resp: int, key: bytes, fields: Sequence[tuple[bytes, bytes]] | None) -> bytes:
-    """Encode one document for `search_reply`. ``fields`` is None with NOCONTENT."""
-    content = b"" if fields is None else mapping(resp, [(bulk(name), bulk(value)) for name, value in fields])
+def encode_fields(resp: int, fields: Iterable[tuple[bytes, bytes]], check: Callable[[int], None]) -> Generator[None, None, bytes]:
+    """Encode the fields of one document, in steps if they are many or large. ``check`` may refuse a size."""
+    parts, count, size, pause = [b""], 0, 0, STEP_READ_BYTES
+    for name, value in fields:
+        parts.append(b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value))
+        count += 1
+        size += len(parts[-1])
+        if size > pause:
+            check(size)
+            pause = size + STEP_READ_BYTES
+            yield
+    parts[0] = b"*%d\r\n" % (2 * count) if resp == 2 else b"%%%d\r\n" % count
+    return b"".join(parts)
+
+
+def encode_result(resp: int, key: bytes, content: bytes) -> bytes:
+    """Encode one document for `search_reply`. ``content`` is from `encode_fields`, or empty with NOCONTENT."""
     if resp == 2:
         return bulk(key) + content
-    attributes = {} if fields is None else {b"extra_attributes": content}
+    attributes = {b"extra_attributes": content} if content else {}
     return _map(resp, {b"id": bulk(key), **attributes, b"values": array(())})
 
 

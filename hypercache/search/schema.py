@@ -91,6 +91,14 @@ class Schema(msgspec.Struct):
         return any(field.type == VECTOR for field in self.fields.values())
 
 
+def compile_field_path(text: bytes) -> Path:
+    """Parse the path of a field. Only time can limit a regular expression, so replicas could disagree about its result."""
+    path = compile_path(text)
+    if path.has_regex:
+        raise unsupported("a regular expression in the JSONPath of a field")
+    return path
+
+
 def encode_definition(arguments: Sequence[bytes]) -> bytes:
     """Return the metadata entry for the arguments of `parse_schema`."""
     return _FORMAT_VERSION + msgspec.msgpack.encode(arguments)
@@ -150,7 +158,7 @@ def _parse_field(arguments: Arguments, schema: Schema) -> Field:
     if field.type not in _FLAGS:
         raise unsupported(f"the type {field.type} of field {quoted(name)}")
     if schema.is_json:
-        field.path = compile_path(identifier)
+        field.path = compile_field_path(identifier)
     elif field.type == TAG:
         field.separator = ","
     if field.type == VECTOR:

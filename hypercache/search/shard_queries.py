@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from time import monotonic
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -14,11 +14,11 @@ from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import owned_slots, share_query
 from hypercache.search.arguments import encode
 from hypercache.search.catalog import Indexer, catalog_of, no_such_index
-from hypercache.search.documents import Document, Projection, read_content
-from hypercache.search.execution import Matches, Search, batch_size, first_keys, merge
+from hypercache.search.documents import Content, Document, Projection, read_content
+from hypercache.search.execution import Matches, Search, batch_size, first_keys, merge, select_in_steps, split_by_weight
 from hypercache.search.limits import DELETE_TIMEOUT_SECONDS, INFO_WAIT_SECONDS, QUERY_TIMEOUT_SECONDS, STEP_READ_BYTES
 from hypercache.search.query_parser import parse_query
-from hypercache.search.replies import Statistics, encode_result, format_distance
+from hypercache.search.replies import Statistics, encode_fields, encode_result, format_distance
 from hypercache.search.request import Request
 from hypercache.search.vector_support import require_numpy
 
@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from hypercache.search.query import Query
 
 _T = TypeVar("_T")
+
+# Returning a field costs about as much as reading this many bytes.
+_FIELD_BYTES: Final = 16
 
 
 class Answer(msgspec.Struct):
@@ -74,6 +77,7 @@ class _LocalSearch:
         self._schema = self.indexer.index.schema
         self._query: Query = parse_query(self._schema, request)
         self._projection = Projection(self._schema, request.returned)
+        self._reply_bytes = 0
 
     def find(self) -> Generator[None, None, Answer]:
         """Find the best matches. A node that answers for all slots also reads the page, which saves the second round."""
@@ -88,39 +92,54 @@ class _LocalSearch:
     def read(self, keys: list[bytes]) -> Generator[None, None, Answer]:
         """Encode those of the documents that this node answers for, and that still match."""
         results: dict[bytes, bytes] = {}
-        step, reply_bytes, position = batch_size(self._query), 0, 0
+        step, position, resp = batch_size(self._query), 0, self._request.resp
         while position < len(keys):
             if position:
                 yield
             yield from self.indexer.subscription.catch_up(self._request.timeout)
-            batch = keys[position : position + step]
-            documents = self._still_matching(batch)
-            distances, read_bytes = self._distances(documents), 0
-            for key in batch:
-                position += 1
-                content = self._content(key) if key in distances else None
-                if content is not None:
-                    results[key] = encode_result(self._request.resp, key, self._projection.fields(content, distances[key]))
-                    reply_bytes += len(results[key])
-                    check_reply_size(self._session, reply_bytes)
-                    read_bytes += len(content if isinstance(content, bytes) else results[key])
-                    if read_bytes > STEP_READ_BYTES:
-                        break
+            count, documents, contents = self._read_batch(keys[position : position + step])
+            position += count
+            for number, batch in enumerate(split_by_weight(self._query, [documents])):
+                if number:
+                    yield
+                matches = yield from select_in_steps(self._query, batch)
+                for key, distances in (yield from self._distances(matches)).items():
+                    fields = yield from self._projection.fields(contents[key], distances, self._check_size)
+                    results[key] = encode_result(resp, key, (yield from encode_fields(resp, fields, self._check_size)))
+                    self._check_size(len(results[key]))
+                    self._reply_bytes += len(results[key])
         return Answer(self._schema.prefixes, results=results)
 
-    def _content(self, key: bytes) -> Any:
-        return read_content(self.indexer.view, self._schema, key, self._projection.hash_fields)
+    def _check_size(self, added: int) -> None:
+        check_reply_size(self._session, self._reply_bytes + added)
 
-    def _still_matching(self, keys: list[bytes]) -> list[Document]:
-        owned, documents = self._owned, map(self.indexer.index.documents.get, keys)
-        return self._query.condition.select([each for each in documents if each and (owned is None or owned[each.slot])])
+    def _read_batch(self, keys: list[bytes]) -> tuple[int, list[Document], dict[bytes, Content]]:
+        """Read the first keys and their index entries at one moment. Returns how many keys that covers, and what exists."""
+        documents: list[Document] = []
+        contents: dict[bytes, Content] = {}
+        count = size = 0
+        while count < len(keys) and size <= STEP_READ_BYTES:
+            document = self.indexer.index.documents.get(keys[count])
+            count += 1
+            if document is not None and (self._owned is None or self._owned[document.slot]):
+                content = read_content(self.indexer.view, self._schema, document.key, self._projection.hash_fields)
+                if content is not None:
+                    documents.append(document)
+                    contents[document.key] = content
+                    size += _FIELD_BYTES * len(self._request.returned or ())
+                    size += len(content) if isinstance(content, bytes) else _FIELD_BYTES * len(content)
+                    if not isinstance(content, bytes) and size <= STEP_READ_BYTES:
+                        size += sum(map(len, content.values()))
+        return count, documents, contents
 
-    def _distances(self, documents: list[Document]) -> dict[bytes, dict[bytes, bytes]]:
+    def _distances(self, documents: list[Document]) -> Generator[None, None, dict[bytes, dict[bytes, bytes]]]:
         """Return the named distances of each document."""
         fields: dict[bytes, dict[bytes, bytes]] = {each.key: {} for each in documents}
         for name, distance in self._query.distances.items():
             for value, document in distance.measure(documents):
                 fields[document.key][name] = format_distance(value)
+            if len(documents) == 1 and documents[0].sources:
+                yield
         return fields
 
 

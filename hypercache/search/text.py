@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Sequence
 
 # The default stop words of Redis.
 _STOP_WORDS: Final = (
@@ -17,7 +17,7 @@ STOP_WORDS: Final = frozenset(_STOP_WORDS.split())
 
 BOUNDARY: Final = "\0"
 """Surrounds each word in the result of `join_words`. So words, prefixes, suffixes and phrases are all found as substrings."""
-_NEXT_VALUE: Final = "\1"
+NEXT_VALUE: Final = "\1"
 
 # Anything but white space, control characters and ASCII punctuation other than the underscore; or an escaped character.
 WORD_CHARACTER: Final = r"(?:[^\s\x00-\x2f\x3a-\x40\x5b-\x5e\x60\x7b-\x7f]|\\[^\x00\x01])"
@@ -41,11 +41,16 @@ def split_words(text: str) -> list[str]:
     return [unescape(word) for word in words] if "\\" in text else words
 
 
-def join_words(values: Iterable[str]) -> str:
+def join_words(values: Sequence[str]) -> str:
     """Return the words of a field's values as one string. A phrase cannot span two values, and an empty value is an empty word."""
-    return _NEXT_VALUE.join([BOUNDARY.join(["", *(split_words(value) if value else [""]), ""]) for value in values])
+    if len(values) == 1 and values[0]:
+        return BOUNDARY.join(["", *split_words(values[0]), ""])
+    return NEXT_VALUE.join([BOUNDARY.join(["", *(split_words(value) if value else [""]), ""]) for value in values])
 
 
 def distinct_words(joined: str) -> set[str]:
     """Return the words in a result of `join_words`."""
-    return set(joined.split(BOUNDARY)) - {"", _NEXT_VALUE}
+    words = set(joined.split(BOUNDARY))
+    words.discard("")
+    words.discard(NEXT_VALUE)
+    return words

@@ -40,7 +40,7 @@ def filled(arguments: list[bytes]) -> Any:
 
     index = Index(decode_definition(encode_definition(arguments)))
     for number, content in enumerate([DOCUMENT, b"[", b"1"] if index.schema.is_json else HASHES):
-        index.update(b"%d" % number, content)
+        list(index.update(b"%d" % number, content))
     return index
 
 
@@ -80,7 +80,7 @@ def schemas(data: bytes) -> None:
     with contextlib.suppress(CommandError):
         index = filled(data.split(b"\n"))
         for key in (b"0", b"1", b"2"):
-            index.update(key, None)
+            list(index.update(key, None))
         assert index.used_bytes == 0
         info_reply(2, b"idx", index.schema, [Statistics(b"", 0, 0, None, 1.0, 0, 0)])
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import gc
 import tracemalloc
+from itertools import islice
 from random import Random
 from typing import Any
 
 import numpy as np
 import pytest
 
-from hypercache.search import execution, postings, vectors
+from hypercache.json_documents import stepwise
+from hypercache.search import documents, execution, index, large_documents, postings, query, vectors
 from hypercache.search.execution import Search, merge
 from hypercache.search.index import Index
 from hypercache.search.query_parser import parse_query
@@ -19,6 +21,33 @@ from hypercache.search.schema import parse_schema
 from tests.harness.cluster import encoded
 from tests.search.model import METRICS, Model, packed
 from tests.search.nodes import check, fill, simulated
+
+
+def use_tiny_steps(monkeypatch: pytest.MonkeyPatch, small_bytes: int = 300) -> None:
+    """Make about half of the model's documents large, and split them into many steps."""
+    for module, name, value in (
+        (documents, "SMALL_DOCUMENT_BYTES", small_bytes),
+        (documents, "SMALL_JSON_BYTES", small_bytes // 3),
+        (documents, "COMPARISON_BYTES", 1),
+        (large_documents, "STEP_TEXT_BYTES", 3),
+        (large_documents, "STEP_TERMS_COUNT", 1),
+        (index, "STEP_TERMS_COUNT", 1),
+        (index, "STEP_KEYS_COUNT", 1),
+        (query, "_STEP_VALUES_COUNT", 1),
+        (execution, "STEP_COMPARISONS_COUNT", 1000),
+        (stepwise, "_STEP_BYTES", 12),
+        (stepwise, "_STEP_OPERATIONS", 2),
+    ):
+        monkeypatch.setattr(module, name, value)
+
+
+@pytest.mark.few_slots
+@pytest.mark.parametrize("is_json", [False, True], ids=["hash", "json"])
+def test_commands_agree_with_a_scan_if_documents_take_steps(is_json: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_tiny_steps(monkeypatch, 280)
+    client, model = simulated(1).client(1), Model(Random(20 + is_json), is_json=is_json, keys=25)
+    fill(client, model)
+    check(client, model, searches=60, changes=2)
 
 
 @pytest.mark.few_slots
@@ -44,7 +73,7 @@ class Hashes:
                 fields.update(zip(rest[::2], rest[1::2], strict=True))
             for field in list(fields) if name == b"DEL" else rest if name == b"HDEL" else ():
                 fields.pop(field, None)
-            self.index.update(key, fields or None)
+            list(self.index.update(key, fields or None))
 
     def search(self, command: list[Any], between_steps: Any = list) -> list[Any]:
         request = parse_request(encoded(tuple(command))[1:], 2)
@@ -71,6 +100,35 @@ def test_search_sees_the_documents_of_its_start_while_they_change(number: int, m
     for _ in range(120):
         command, expected = model.search()
         assert hashes.search(command, model.change) == [expected[0], *expected[1::2]], command
+
+
+def test_search_is_right_between_any_two_steps_of_an_update(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_tiny_steps(monkeypatch, 280)
+    model = Model(Random(7), keys=12)
+    hashes = Hashes(model.definition())
+    for key in model.keys:
+        hashes.apply(model.write(key))
+    update, steps = hashes.index.update, []
+    for _ in range(120):
+        command, expected = model.search()
+        request = parse_request(encoded(tuple(command))[1:], 2)
+        search = Search(hashes.index, request, parse_query(hashes.index.schema, request)).run(None)
+        waiting: list[Any] = []
+        monkeypatch.setattr(hashes.index, "update", lambda *arguments, waiting=waiting: waiting.append(arguments) or ())
+        hashes.apply([each for _ in range(3) for each in model.change()])
+        updates = (step for arguments in waiting for step in update(*arguments))
+        try:
+            while True:
+                next(search)
+                steps += islice(updates, 9)
+        except StopIteration as end:
+            total, keys = merge(request, [end.value])
+        assert [total, *keys] == [expected[0], *expected[1::2]], command
+        list(updates)
+    assert len(steps) > 1000
+    for key in hashes.values:
+        list(update(key, None))
+    assert (hashes.index.used_bytes, hashes.index.weight) == (0, 0)
 
 
 @pytest.mark.parametrize("metric", METRICS)
@@ -118,8 +176,8 @@ def test_large_search_yields_and_disposal_waits_for_it() -> None:
     hashes = Hashes(model.definition())
     for key in model.keys:
         hashes.apply(model.write(key))
-    query = "@title:*ee* @v:[VECTOR_RANGE inf $v]"
-    command = ["FT.SEARCH", "idx", query, "PARAMS", 2, "v", packed([1, 2, 3], model.code)]
+    text = "@title:*ee* @v:[VECTOR_RANGE inf $v]"
+    command = ["FT.SEARCH", "idx", text, "PARAMS", 2, "v", packed([1, 2, 3], model.code)]
     expected, disposal, steps = hashes.search(command), hashes.index.dispose(), []
 
     def dispose() -> list[Any]:
