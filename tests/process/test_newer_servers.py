@@ -55,6 +55,7 @@ VALKEY_ONLY: Final = [
     for line in expanded(template)
 ]
 NOISE: Final = "nx xx gt lt fnx fxx keepttl persist ex pxat fields 0 -1 x 9223372036854775807 2147483648"
+RELATIVE_TTL: Final = re.compile(r"(?:^hp?expire K| [ep]x) [1-9]\d{0,9}\b")
 STATES: Final = [
     *(LATER["fields"].preparations(state) for state in LATER["fields"].states),
     [[b"hset", b"K", *(b"%d" % (number // 2) for number in range(1200)), b"a", b"1", b"b", b"2"]],
@@ -103,6 +104,9 @@ def any_command(rng: random.Random, *, malformed: bool) -> list[bytes]:
         else:
             # HSETEX accepts Valkey's NX and XX, which Redis refuses.
             command.insert(at, rng.choice(NOISE.split()[2 if command[0] == "hsetex" else 0 :]))
+    if RELATIVE_TTL.search(" ".join(command)):
+        # The damage has made a command whose effect depends on the clock.
+        return any_command(rng, malformed=malformed)
     return [word.encode() for word in command]
 
 
