@@ -14,6 +14,7 @@ from hypercache.transfer.rdb_file import RDB_HEADER, Key, RdbReader, RdbWriter
 from hypercache.values import rdb
 from hypercache.values.rdb_modules import Converters, encode_module_value
 from tests.conftest import program
+from tests.resp.exchange import request
 from tests.transfer.data import FAR, connect, hypercache
 
 if TYPE_CHECKING:
@@ -80,4 +81,24 @@ def test_documents_are_imported_and_exported_and_the_rest_is_listed(node, tmp_pa
     subprocess.run([program("redis-check-rdb", "redis-tools"), tmp_path / "out.rdb"], check=True, capture_output=True)
     hypercache(port, "import", tmp_path / "out.rdb", "--merge")
     assert run("JSON.MGET", "compressed", "number", "old", ".") == [TEXT, b"42", b"{}"]
+    run("FLUSHALL")
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_documents_of_an_aof_are_imported_but_only_listed_in_a_merge(node, tmp_path: Path) -> None:
+    with (tmp_path / "in.aof").open("wb") as file:
+        writer = RdbWriter(file, RDB_HEADER)
+        writer.database(0)
+        writer.write(rdb.file_entry(b"base", 0, [NUMBER[:1], NUMBER[1:]]))
+        writer.finish()
+        file.write(request("json.numincrby", "base", "$", 1) + request("JSON.SET", "new", ".", 1) + request("SET", "plain", "v"))
+    port, run = node.resp_port, connect(node.resp_port).execute_command
+    run("FLUSHALL")
+    run("SET", "new", "own")
+    (omitted,) = hypercache(port, "import", tmp_path / "in.aof", "--merge", status=3)["omitted"]
+    assert (omitted["examples"], sorted(run("KEYS", "*")), run("GET", "new")) == (["base", "new"], [b"new", b"plain"], b"own")
+    run("FLUSHALL")
+    assert hypercache(port, "import", tmp_path / "in.aof")["keys"] == 3
+    assert run("JSON.MGET", "base", "new", ".") == [b"43", b"1"]
     run("FLUSHALL")
