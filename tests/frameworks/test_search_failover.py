@@ -46,6 +46,19 @@ async def between_writes_and_reads(url: str, skipped: tuple[str, ...] = ()) -> A
                 await process.wait()
 
 
+async def replicated(cluster: ChaosCluster) -> None:
+    """Wait until the replicas have all writes. An async store may lose the last ones in a failover."""
+
+    async def is_replicated() -> bool:
+        for node in cluster.nodes:
+            async with Redis(port=node.resp_at) as client:
+                if (await client.info("replication"))["hypercache_level_members"] < len(cluster.nodes) - 1:
+                    return False
+        return True
+
+    await eventually(is_replicated, SOON_SECONDS, "replication")
+
+
 async def primary_port(node: ChaosNode) -> int:
     async with Redis(port=node.resp_at) as client:
         return int((await client.execute_command("SENTINEL", "get-master-addr-by-name", "mymaster"))[1])
@@ -62,6 +75,7 @@ def test_libraries_follow_a_failover_through_sentinel(tmp_path, size, sharding):
             async with between_writes_and_reads("sentinel://" + ",".join(f"127.0.0.1:{node.resp_at}" for node in cluster.nodes)):
                 port = await primary_port(cluster.nodes[0])
                 primary, *others = sorted(cluster.nodes, key=lambda node: node.resp_at != port)
+                await replicated(cluster)
                 primary.kill()
 
                 async def has_new_primary() -> bool:
@@ -80,6 +94,7 @@ def test_libraries_work_on_a_sharded_store_with_more_nodes_than_replicas(tmp_pat
             await recovered(cluster)
             async with between_writes_and_reads(f"redis://127.0.0.1:{cluster.nodes[0].resp_at}/0", NEED_AN_UNSHARDED_STORE):
                 if is_killed:
+                    await replicated(cluster)
                     cluster.nodes[1].kill()
                     await eventually(lambda: is_down(cluster, cluster.nodes[1]), SOON_SECONDS, "the detection of the fault", 0.2)
 
