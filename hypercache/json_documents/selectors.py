@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from msgspec import Raw, Struct
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.text import DAMAGED, DEPTH_MAX, decode_document, decode_level
-
-if TYPE_CHECKING:
-    from hypercache.json_documents.stepwise import Meter
 
 SECONDS_MAX: Final = 5.0
 """The time limit for one command."""
@@ -81,12 +78,22 @@ class Match(Struct, gc=False):
         return Match(self.container[self.key], key, self, self.depth + 1)
 
 
+class OperationCounter(Protocol):
+    """Limits the work of an evaluation (`hypercache.json_documents.stepwise.Meter`)."""
+
+    def count_selection(self, segment: Segment, value: Any) -> None:
+        """Count the application of a segment to a decoded value."""
+
+    def count_traversal(self, value: Any) -> None:
+        """Count the reading of a whole decoded value."""
+
+
 class Evaluation(Struct, gc=False):
     """What the segments of one path share."""
 
     root: Match
     deadline: Deadline
-    meter: Meter | None = None  # only for a decoded document
+    meter: OperationCounter | None = None  # only for a decoded document
 
 
 Condition = Callable[[Match, Evaluation], bool]

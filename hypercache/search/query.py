@@ -6,7 +6,7 @@ the index to name the keys that are worth testing. An intersection reads only th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
     from hypercache.search.documents import Document
     from hypercache.search.index import Index
-    from hypercache.search.vectors import Target
 
 SCAN_SPEEDUP: Final = 8
 """Scanning all vectors costs about as much as measuring this fraction of them one by one."""
@@ -257,7 +256,7 @@ class Distance(msgspec.Struct, frozen=True):
 
     position: int
     dimensions: int
-    target: Target
+    target: Any  # a `hypercache.search.vectors.Target`; this module must work without numpy
 
     def measure(self, documents: list[Document]) -> list[tuple[float, Document]]:
         """Return the documents that have a vector, each with its distance."""

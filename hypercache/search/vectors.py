@@ -12,13 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import numpy as np
+from numpy.typing import NDArray
 
 from hypercache.search.limits import VECTOR_BLOCK_MAX_BYTES, VECTOR_BLOCK_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
-
-    from numpy.typing import NDArray
 
     from hypercache.search.schema import VectorType
 

@@ -83,7 +83,7 @@ def shares_are_counted_by_different_rings() -> list[Any]:
     def owned(session: Any, *_: Any) -> Any:
         return session.server.router.owned(session.store)
 
-    return [patch.object(shard_queries, "_owned", owned)]
+    return [patch.object(shard_queries, "checked_slots", owned)]
 
 
 @mutant

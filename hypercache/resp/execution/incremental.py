@@ -8,6 +8,7 @@ It may also yield a `Wait`. A walk sees concurrent changes.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -21,8 +22,6 @@ from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import Pieces, error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from twisted.internet.interfaces import IDelayedCall, IReactorThreads, IReactorTime
 
     from hypercache.resp.session import Session
