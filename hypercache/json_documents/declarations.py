@@ -19,7 +19,7 @@ _TEXT_WITH_INDEX_ENCODING: Final = 2
 
 @implementer(IPlugin, IModuleDeclaration)
 class JSONModule:
-    """Tells clients that the commands of Redis 8.0 are available."""
+    """Reports to clients that the commands of Redis 8.0 are available."""
 
     name = "ReJSON"
     version = 80000

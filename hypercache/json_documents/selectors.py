@@ -89,7 +89,7 @@ class OperationCounter(Protocol):
 
 
 class Evaluation(Struct, gc=False):
-    """What the segments of one path share."""
+    """The state that the segments of one path share."""
 
     root: Match
     deadline: Deadline

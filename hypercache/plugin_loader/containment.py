@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import CancelledError, maybeDeferred
@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from hypercache.errors import AuthenticationError, BackendError, WireError
 from hypercache.interfaces import IStorageBackend
 from hypercache.net.log_limiter import LogLimiter
+from hypercache.plugin_loader.replies import FAILURES
 from hypercache.values import type_name_of
 from hypercache.values.rdb_modules import encode_module_value
 
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from hypercache.store import Candidate
 
 _log = Logger()
-_FAILURES: Final = (Exception, SystemExit)
 
 
 def contained(plugins: Plugins, clock: IReactorTime) -> Plugins:
@@ -68,7 +68,7 @@ class _Guard:
         def call(*arguments: Any) -> Any:
             try:
                 return getattr(plugin, method)(*arguments)
-            except _FAILURES:
+            except FAILURES:
                 self.report(method)
                 return fallback
 
@@ -80,7 +80,7 @@ class _Guard:
             return getattr(plugin, method)(argument)
         except AuthenticationError:
             raise
-        except _FAILURES:
+        except FAILURES:
             raise AuthenticationError(self.report(method)) from None
 
 
@@ -103,7 +103,7 @@ def _policy(policy: Any, guard: _Guard) -> _Overridden:
             result: float = policy.score(candidate)
             if not isinstance(result, int):
                 result = float(result)
-        except _FAILURES:
+        except FAILURES:
             guard.report("score")
             return candidate.idle_ticks
         return result
@@ -129,7 +129,7 @@ def _layer(layer: Any, link: LinkView, guard: _Guard) -> _Overridden:
             return
         try:
             getattr(layer, method)(frames)
-        except _FAILURES as error:
+        except FAILURES as error:
             if method == "receive" and isinstance(error, WireError):
                 raise
             has_failed = True
@@ -169,7 +169,7 @@ def _converter(converter: Any, guard: _Guard) -> _Overridden:
                 raise TypeError(f"the result is empty, or not of the type {converter.type_name}")
         except ValueError:
             raise
-        except _FAILURES:
+        except FAILURES:
             raise ValueError(guard.report("from_rdb")) from None
         return value
 
@@ -178,7 +178,7 @@ def _converter(converter: Any, guard: _Guard) -> _Overridden:
             encoding, items = converter.to_rdb(value)
             # Only to report an invalid result as the plug-in's failure.
             encode_module_value(converter.name, encoding, items := list(items))
-        except _FAILURES:
+        except FAILURES:
             raise ValueError(guard.report("to_rdb")) from None
         return encoding, items
 

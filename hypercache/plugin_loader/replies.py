@@ -18,7 +18,7 @@ TYPE_BYTES: Final = b"+-:$*_#,(!=%|~>"
 """The first byte of each RESP2 and RESP3 reply."""
 
 FAILURES: Final = (Exception, SystemExit)
-"""The exceptions of a plug-in that fail only its command."""
+"""The exceptions of a plug-in that must harm only that plug-in."""
 
 
 class ReplyCheck:

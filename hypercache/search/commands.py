@@ -1,4 +1,4 @@
-"""The ``FT.*`` commands. They run on the client's node, and ask the primaries with the queries of `shard_queries`.
+"""The ``FT.*`` commands. They run on the client's node, and send the primaries the queries of `shard_queries`.
 
 A proxy has no definitions. So FT.SEARCH and FT.INFO learn an index's prefixes from the answers, and then check the ACL.
 The other commands are ``cluster_wide``, which makes a proxy forward them to a node.

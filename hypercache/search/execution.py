@@ -114,7 +114,7 @@ def first_keys(index: Index, owned: Slots, start: bytes, count: int) -> Generato
 
 
 class Search:
-    """One search of one index. Raises CommandError if the request cannot be sorted as it asks."""
+    """One search of one index. Raises CommandError if the request's SORTBY is invalid."""
 
     def __init__(self, index: Index, request: Request, query: Query) -> None:
         self._index = index

@@ -19,7 +19,7 @@ _NO_FAILURE: Final = (b"N/A", b"N/A")
 
 
 class Statistics(msgspec.Struct):
-    """What one node reports about an index. The counts cover the slots that it answers for."""
+    """One node's statistics of an index. The counts cover the slots that it answers for."""
 
     definition: bytes
     documents: int

@@ -1,4 +1,4 @@
-"""What each primary does for an ``FT.*`` command. Arguments and answers are MessagePack, to which later releases may add fields."""
+"""The share queries of the ``FT.*`` commands. Arguments and answers are MessagePack, to which later releases may add fields."""
 
 from __future__ import annotations
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import Metadata
     from hypercache.resp.session import Session
     from hypercache.store import Keyspace, Store
+    from hypercache.store_plugins.subscription import Subscription
 
 _KEYS_PER_STEP_COUNT: Final = 2000
 """A step takes `STEP_SECONDS` longer for each this many keys that wait."""
@@ -128,10 +129,7 @@ class StorePlugins:
         """Return whether a working observer has not got the existing keys yet, or lags far behind."""
         if self._factories and not self._is_suspended():
             self._follow_stores()
-        subscriptions = [each for attached in self._stores.values() for each in attached.feed.subscriptions]
-        for each in subscriptions:
-            each.collect()
-        return any(each.has_work and (each.progress < 1 or each.backlog_count > INDEXING_BACKLOG_COUNT) for each in subscriptions)
+        return any(each.progress < 1 or each.backlog_count > INDEXING_BACKLOG_COUNT for each in self._collect())
 
     def stop(self) -> None:
         """Stop delivering changes."""
@@ -190,15 +188,19 @@ class StorePlugins:
         if self._next_step is None and not self._is_stopped:
             self._next_step = self._clock.callLater(STEP_PAUSE_SECONDS, self._deliver)
 
+    def _collect(self) -> list[Subscription]:
+        """Queue the latest changes, and return the subscriptions that have work."""
+        subscriptions = [each for attached in self._stores.values() for each in attached.feed.subscriptions]
+        for each in subscriptions:
+            each.collect()
+        return [each for each in subscriptions if each.has_work]
+
     def _deliver(self) -> None:
         """Deliver changes for one time slice, and schedule the next one if work remains."""
         self._next_step = None
         if self._is_suspended():
             return
-        subscriptions = [each for attached in self._stores.values() for each in attached.feed.subscriptions]
-        for each in subscriptions:
-            each.collect()
-        busy = [each for each in subscriptions if each.has_work]
+        busy = self._collect()
         backlog = sum(each.backlog_count for each in busy) + any(each.progress < 1 for each in busy) * _SCAN_BACKLOG_COUNT
         end = self._timer() + min(STEP_SECONDS * (1 + backlog / _KEYS_PER_STEP_COUNT), CHANGED_KEYS_STEP_MAX_SECONDS)
         while busy:
