@@ -13,27 +13,21 @@ from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
 from hypercache.transfer.checkpoint import StartOverError
 from hypercache.transfer.connection import ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
-from hypercache.transfer.rdb_file import BACKUP_HEADER, Field, Key, RdbReader, Unsupported, is_rdb, verify
+from hypercache.transfer.rdb_file import BACKUP_HEADER, Field, RdbReader, is_rdb, verify
 from hypercache.transfer.replay import WHOLE_DATABASES, Replayer, other_databases
 from hypercache.transfer.scan import scan_keys
 from hypercache.transfer.target import Target
-from hypercache.values.rdb_modules import foreign_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from hypercache.transfer.connection import Connection
-    from hypercache.transfer.rdb_file import Entry
     from hypercache.transfer.replay import Command
     from hypercache.transfer.report import Report
 
 _SHIFT_MS: Final = 1 << 45
 """Added to an AOF's deadlines without import mode, so that no key expires before a command extends its TTL. About 1,100 years."""
-
-_DOCUMENT_TYPE: Final = "ReJSON-RL"
-_NO_DOCUMENTS: Final = "JSON documents are not merged from an AOF; merge an RDB file instead, or import without --merge"
-"""Release 4654dcb1 merges such an AOF without its documents and exits with 3, whichever keys the target has. That stays so."""
 
 _LINE_MAX_BYTES: Final = 1024
 _CHECK_BATCH_COUNT: Final = 100
@@ -59,7 +53,7 @@ def import_files(path: Path, target: Connection, report: Report, *, merge: bool)
             try:
                 if cause is not None:
                     cluster.start_over(cause)
-                _load_all(paths, cluster, report, omits_documents=merge and any(has_commands))
+                _load_all(paths, cluster, report)
                 break
             except StartOverError as error:
                 cause = error
@@ -171,7 +165,7 @@ def _require_other_keys(path: Path, loader: Loader) -> None:
                     raise TransferError(f"{path} has {command[0].decode()}, which would affect the target's own keys; {advice}")
                 if command[0] == b"SELECT":
                     database = int(command[1])
-                elif isinstance(keys, list) and not (_overwrites(command) or _changes_document(command)):
+                elif isinstance(keys, list) and not _overwrites(command):
                     for number in (database, *other_databases(command)):
                         named.setdefault(number, []).extend(keys)
             for number, keys in named.items():
@@ -187,7 +181,7 @@ def _overwrites(command: Command) -> bool:
     return command[0] == b"SET" and not {b"NX", b"XX", b"KEEPTTL"}.intersection(map(bytes.upper, command[3:]))
 
 
-def _load_all(paths: list[Path], target: Target, report: Report, *, omits_documents: bool) -> None:
+def _load_all(paths: list[Path], target: Target, report: Report) -> None:
     total, done = sum(each.stat().st_size for each in paths), 0
 
     def on_progress() -> None:
@@ -200,24 +194,14 @@ def _load_all(paths: list[Path], target: Target, report: Report, *, omits_docume
             if has_rdb:
                 reader = RdbReader(file.read, str(path), reads_modules=True)
                 entries = reader.entries(now_ms=0 if target.loader.keeps_expired else now_ms(), shift_ms=target.loader.shift_ms)
-                target.load(map(_unless_document, entries) if omits_documents else entries, file.tell, on_progress)
+                target.load(entries, file.tell, on_progress)
                 file.seek(reader.position)
             if file.peek(1):
-                _replay(file, str(path), target, on_progress, omits_documents=omits_documents)
+                _replay(file, str(path), target, on_progress)
         done += path.stat().st_size
 
 
-def _unless_document(entry: Entry) -> Entry:
-    if isinstance(entry, Key) and foreign_type(entry.value) == _DOCUMENT_TYPE:
-        return Unsupported(entry.name, _NO_DOCUMENTS)
-    return entry
-
-
-def _changes_document(command: Command) -> bool:
-    return command[0].upper().startswith(b"JSON.")
-
-
-def _replay(file: BinaryIO, name: str, target: Target, on_progress: Callable[[], None], *, omits_documents: bool) -> None:
+def _replay(file: BinaryIO, name: str, target: Target, on_progress: Callable[[], None]) -> None:
     """Run the commands of an AOF. A fault raises StartOverError, because there is no server from which to copy keys again."""
     report = target.loader.report
 
@@ -229,9 +213,6 @@ def _replay(file: BinaryIO, name: str, target: Target, on_progress: Callable[[],
     replayer, batch, sent_at = Replayer(target.loader, on_reply), [], file.tell()
     with target.surviving():
         for command, position in _commands(file, name):
-            if omits_documents and _changes_document(command):
-                report.omit(_NO_DOCUMENTS, command[min(1, len(command) - 1)])
-                continue
             batch.append(_shifted(command) if target.loader.shift_ms else command)
             target.will_write(flushes=command[0].upper() in WHOLE_DATABASES)
             if position - sent_at >= TRANSFER_BATCH_BYTES:

@@ -86,7 +86,7 @@ def test_documents_are_imported_and_exported_and_the_rest_is_listed(node, tmp_pa
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_documents_of_an_aof_are_imported_but_only_listed_in_a_merge(node, tmp_path: Path) -> None:
+def test_documents_of_an_aof_are_merged_unless_the_target_has_their_keys(node, tmp_path: Path) -> None:
     with (tmp_path / "in.aof").open("wb") as file:
         writer = RdbWriter(file, RDB_HEADER)
         writer.database(0)
@@ -96,9 +96,9 @@ def test_documents_of_an_aof_are_imported_but_only_listed_in_a_merge(node, tmp_p
     port, run = node.resp_port, connect(node.resp_port).execute_command
     run("FLUSHALL")
     run("SET", "new", "own")
-    (omitted,) = hypercache(port, "import", tmp_path / "in.aof", "--merge", status=3)["omitted"]
-    assert (omitted["examples"], sorted(run("KEYS", "*")), run("GET", "new")) == (["base", "new"], [b"new", b"plain"], b"own")
-    run("FLUSHALL")
-    assert hypercache(port, "import", tmp_path / "in.aof")["keys"] == 3
-    assert run("JSON.MGET", "base", "new", ".") == [b"43", b"1"]
+    assert "changes 'new', which the target already has" in hypercache(port, "import", tmp_path / "in.aof", "--merge", status=1)
+    assert (run("KEYS", "*"), run("GET", "new")) == ([b"new"], b"own")
+    run("RENAME", "new", "own")
+    assert hypercache(port, "import", tmp_path / "in.aof", "--merge")["omitted"] == []
+    assert (run("JSON.MGET", "base", "new", "."), run("MGET", "own", "plain")) == ([b"43", b"1"], [b"own", b"v"])
     run("FLUSHALL")
