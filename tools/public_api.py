@@ -140,7 +140,7 @@ def _describe_value(name: str, value: object) -> Entry:
 def _describe_function(kind: str, function: Callable[..., Any], *, skip: int = 0, implemented: bool = False) -> Entry:
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         kind = f"async {kind}"
-    return Entry(kind, _parameters_of(function, skip), implemented)
+    return Entry(kind, parameters_of(function, skip), implemented)
 
 
 def _describe_interface(interface: Any) -> tuple[Entry, dict[str, Entry]]:
@@ -180,7 +180,7 @@ def _constructor_of(cls: type) -> str:
     inherited = not any(inspect.isfunction(inspect.getattr_static(cls, name)) for name in ("__init__", "__new__"))
     if inherited and issubclass(cls, BaseException | bytes):
         return "*args"  # these built-in classes have no signature
-    return _parameters_of(cls)
+    return parameters_of(cls)
 
 
 def _describe_member(cls: type, name: str, *, implemented: bool) -> Entry | None:
@@ -219,7 +219,8 @@ def _argument_count(annotation: str) -> int | None:
     return arguments.count(",") + 1 if arguments else 0
 
 
-def _parameters_of(function: Callable[..., Any], skip: int = 0) -> str:
+def parameters_of(function: Callable[..., Any], skip: int = 0) -> str:
+    """Return a function's parameters in the form of `Entry`, without the first ``skip``."""
     parameters = [
         Parameter(each.name, each.kind, default=Parameter.empty if each.default is Parameter.empty else None)
         for each in list(inspect.signature(function).parameters.values())[skip:]
@@ -257,10 +258,11 @@ def _entry_breaks(old: Entry, new: Entry | None) -> Iterator[str]:
     elif old.implemented:
         yield f"implementations take ({old.parameters}), not ({new.parameters})"
     else:
-        yield from _parameter_breaks(_parse(old.parameters), _parse(new.parameters))
+        yield from parameter_breaks(parse_parameters(old.parameters), parse_parameters(new.parameters))
 
 
-def _parse(parameters: str) -> list[Parameter]:
+def parse_parameters(parameters: str) -> list[Parameter]:
+    """Reverse `parameters_of`."""
     words = parameters.split(", ") if parameters else []
     kind: inspect._ParameterKind = Parameter.POSITIONAL_ONLY if "/" in words else Parameter.POSITIONAL_OR_KEYWORD
     parsed = []
@@ -279,7 +281,8 @@ def _parse(parameters: str) -> list[Parameter]:
     return parsed
 
 
-def _parameter_breaks(old: list[Parameter], new: list[Parameter]) -> Iterator[str]:
+def parameter_breaks(old: list[Parameter], new: list[Parameter]) -> Iterator[str]:
+    """Yield the reasons why a call with the old parameters can fail with the new ones."""
     unmatched = {each.name: each for each in new if each.kind not in _VARIADIC}
     positional = [each.name for each in new if each.kind in _POSITIONAL]
     for index, before in enumerate(old):

@@ -103,4 +103,5 @@ def _accepting(function: Any, keywords: Mapping[str, str] | None) -> Any:
         translated = {keywords[name]: named.pop(name) for name in keywords if name in named}
         return function(*arguments, **named, **translated)
 
+    vars(call)["former_keywords"] = keywords
     return call

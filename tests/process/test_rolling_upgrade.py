@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import io
 import os
 import subprocess
-import tarfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.released.nodes import BIN, PATIENCE_SECONDS, Node, ReplyError, stop, until
+from tools import released_source
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -24,22 +23,6 @@ SECOND_RELEASE = "c86b21b"
 THIRD_RELEASE = "4654dcb1"
 HELD = "cluster.max_feature_level=3"
 """Lets older releases join a cluster that this one has founded."""
-
-# The first release served its admin port with Klein, which is no longer a dependency.
-KLEIN_STUB = """
-from twisted.web.resource import Resource
-from twisted.web.static import Data
-
-
-class Klein:
-    def route(self, *args, **kwargs):
-        return lambda function: function
-
-    def resource(self):
-        root = Resource()
-        root.putChild(b"health", Data(b"{}", "application/json"))
-        return root
-"""
 
 STRINGS_ONLY_BACKEND = """
 from msgspec.structs import replace
@@ -86,12 +69,10 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Node]]:
 
 
 def extract(release: str, directory: Path) -> None:
-    archive = subprocess.run(["git", "archive", release, "hypercache", "twisted"], cwd=ROOT, capture_output=True)
-    if archive.returncode:
+    try:
+        released_source.extract(release, directory)
+    except subprocess.CalledProcessError:
         pytest.skip(f"release {release} is not in this checkout")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(directory)
-    (directory / "klein.py").write_text(KLEIN_STUB)
 
 
 def in_sync(node: Node, count: int) -> bool:
