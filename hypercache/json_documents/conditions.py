@@ -10,13 +10,17 @@ from math import prod
 from typing import Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.json_documents.selectors import TIMED_OUT, Condition, Evaluation, Match, Segment, select
+from hypercache.json_documents.regex_search import is_found
+from hypercache.json_documents.selectors import Condition, Deadline, Evaluation, Match, Segment, select
+from hypercache.json_documents.value_sets import ValueSet
 
 PATTERN_LENGTH_MAX: Final = 1024
 PATTERN_EXPANSION_MAX: Final = 100_000
 """The limit for a pattern's length times its repetition counts. The compiler expands repetitions, and has no timeout."""
 
 _PATTERNS_CACHED: Final = 16
+_PAIRS_MAX: Final = 16
+"""More pairs of values are compared faster as sets."""
 
 _COUNT: Final = re.compile(r"(?<=([\s\S]))\{(\d+)")
 # Lookaround, recursion and verbose mode.
@@ -27,15 +31,45 @@ Operand = Callable[[Match, Evaluation], Sequence[Any]]
 """Returns the values of one side of a comparison."""
 
 
+class _Literal:
+    """A constant."""
+
+    def __init__(self, value: Any) -> None:
+        self.values = (value,)
+
+    def __call__(self, match: Match, evaluation: Evaluation) -> Sequence[Any]:
+        return self.values
+
+
+class _RootQuery:
+    """A path that starts with ``$``."""
+
+    def __init__(self, segments: Sequence[Segment]) -> None:
+        self._segments = segments
+
+    def __call__(self, match: Match, evaluation: Evaluation) -> Sequence[Any]:
+        return evaluation.once(self, lambda: self._values(evaluation))
+
+    def _values(self, evaluation: Evaluation) -> list[Any]:
+        values = []
+        for each in select(self._segments, evaluation.root, evaluation, is_decoded=evaluation.is_decoded):
+            if not evaluation.is_decoded:
+                evaluation.deadline.check()
+                each.decoded()
+            values.append(each.get())
+        return values
+
+
 def literal(value: Any) -> Operand:
     """Return the operand for a constant."""
-    values = (value,)
-    return lambda match, evaluation: values
+    return _Literal(value)
 
 
 def query(segments: Sequence[Segment], *, from_root: bool) -> Operand:
     """Return the operand for a path that starts with ``$`` or ``@``."""
-    return lambda match, evaluation: [each.get() for each in select(segments, evaluation.root if from_root else match, evaluation)]
+    if from_root:
+        return _RootQuery(segments)
+    return lambda match, evaluation: [each.get() for each in select(segments, match, evaluation)]
 
 
 def equal(left: Any, right: Any) -> bool:
@@ -68,12 +102,10 @@ _COMPARISONS: Final = {
 }
 
 
-@lru_cache(_PATTERNS_CACHED)
-def _compiled(pattern: str) -> Any:
-    """Return a compiled pattern, or None if it is invalid."""
-    # Imported late, because few paths need it. Unlike `re`, it has a timeout.
-    import regex
-
+def _check_pattern(pattern: str) -> None:
+    """Raise CommandError if a regular expression exceeds a limit."""
+    if len(pattern) > PATTERN_LENGTH_MAX:
+        raise CommandError(f"ERR the regular expression is longer than {PATTERN_LENGTH_MAX} characters")
     plain = _ESCAPE.sub("e", pattern)
     counts = [(before.isalnum() or before in "].", int(count) + 1) for before, count in _COUNT.findall(plain)]
     of_characters = max((count for is_character, count in counts if is_character), default=1)
@@ -82,41 +114,65 @@ def _compiled(pattern: str) -> Any:
         raise CommandError("ERR the regular expression has too many repetitions")
     if _UNSUPPORTED_GROUP.search(plain):
         raise CommandError("ERR the regular expression has an unsupported group: only the flags i, m, s and u are supported")
+
+
+@lru_cache(_PATTERNS_CACHED)
+def _compiled(pattern: str) -> Any:
+    """Return a compiled pattern, or None if it is invalid."""
+    # Imported late, because few paths need it. Unlike `re`, it has a timeout.
+    import regex
+
+    _check_pattern(pattern)
     try:
         return regex.compile(pattern, cache_pattern=False)
     except (regex.error, RecursionError, ValueError, OverflowError):
         return None
+    finally:
+        # Even without its cache, `regex` keeps the text of every pattern.
+        regex.purge()
 
 
-def _is_found(text: Any, pattern: Any, seconds: float) -> bool:
+def _is_found(text: Any, pattern: Any, deadline: Deadline) -> bool:
     if type(text) is not str or type(pattern) is not str:
         return False
-    if len(pattern) > PATTERN_LENGTH_MAX:
-        raise CommandError(f"ERR the regular expression is longer than {PATTERN_LENGTH_MAX} characters")
     compiled = _compiled(pattern)
-    try:
-        return compiled is not None and compiled.search(text, timeout=seconds) is not None
-    except (TimeoutError, MemoryError):
-        raise CommandError(TIMED_OUT) from None
+    return compiled is not None and is_found(compiled, text, deadline)
+
+
+def _value_set(operand: Operand, values: Sequence[Any], evaluation: Evaluation) -> ValueSet:
+    if type(operand) is _RootQuery:
+        return evaluation.once((ValueSet, operand), lambda: ValueSet(values, evaluation.deadline))
+    return ValueSet(values, evaluation.deadline)
 
 
 def comparison(left: Operand, symbol: str, right: Operand) -> Condition:
-    """Return a condition that holds if any pair of values satisfies the operator. ``!=`` is the negation of ``==``."""
+    """Return a condition that holds if any pair of values satisfies the operator. ``!=`` is the negation of ``==``.
+
+    Raises CommandError if a constant regular expression exceeds a limit.
+    """
     if symbol == "!=":
         return negation(comparison(left, "==", right))
     compare = _COMPARISONS.get(symbol)
+    if compare is None and type(right) is _Literal and type(right.values[0]) is str:
+        _check_pattern(right.values[0])
 
     def holds(match: Match, evaluation: Evaluation) -> bool:
-        others = right(match, evaluation)
-        for value in left(match, evaluation):
+        others, values = right(match, evaluation), left(match, evaluation)
+        if not others:
+            return False
+        if compare and len(values) * len(others) > _PAIRS_MAX and evaluation.meter is None:
+            return _value_set(left, values, evaluation).has_pair(symbol, _value_set(right, others, evaluation))
+        for value in values:
             for other in others:
-                seconds = evaluation.deadline.check()
+                evaluation.deadline.check()
                 if evaluation.meter is not None and type(value) is type(other):
                     evaluation.meter.count_traversal(other)
-                if compare(value, other) if compare else _is_found(value, other, seconds):
+                if compare(value, other) if compare else _is_found(value, other, evaluation.deadline):
                     return True
         return False
 
+    if {type(left), type(right)} <= {_Literal, _RootQuery}:
+        return lambda match, evaluation: evaluation.once(holds, lambda: holds(match, evaluation))
     return holds
 
 

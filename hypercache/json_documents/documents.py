@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
 
@@ -10,9 +10,9 @@ from msgspec import Raw
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.differences import write_differences
-from hypercache.json_documents.paths import Path
+from hypercache.json_documents.paths import Path, check_path_length, compile_path
 from hypercache.json_documents.selectors import Deadline, Match
-from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, compact, encode_value
+from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, compact, encode_value, least_size
 from hypercache.resp.blobs import Blob, blob_changed, look_up_blob, memory_refusal, own_blob
 from hypercache.resp.replies import array, nil
 from hypercache.resp.table import Needs, command
@@ -72,22 +72,56 @@ def no_path(path: Path, alternative: str = "") -> CommandError:
     return CommandError(f"ERR Path '{path.jsonpath[:200]}' does not exist{alternative}")
 
 
+def path_argument(argument: bytes) -> Path:
+    """Parse the path of a command. As in Redis, an empty one is invalid: it is more likely a mistake than the root."""
+    if not argument:
+        raise CommandError("ERR invalid JSONPath: it is empty; the root is '$'")
+    return compile_path(argument)
+
+
+def path_arguments(arguments: Sequence[bytes], deadline: Deadline) -> dict[bytes, Path]:
+    """Parse several paths, after checking the lengths of all."""
+    check_path_length(max(map(len, arguments), default=0))
+    paths = {}
+    for each in dict.fromkeys(arguments):
+        deadline.check()
+        paths[each] = path_argument(each)
+    return paths
+
+
+def _check_document_max(session: Session, size: int) -> None:
+    if size > (maximum := session.settings.json.document_max):
+        raise CommandError(f"ERR the JSON document would have {size} bytes or more, and json.document_max is {maximum}")
+
+
 def check_size(session: Session, size: int, size_before: int = 0) -> None:
     """Raise CommandError if a document may not grow to this size."""
     if size <= SMALL_BYTES or size <= size_before:
         return
-    if size > (maximum := session.settings.json.document_max):
-        raise CommandError(f"ERR the JSON document would have {size} bytes or more, and json.document_max is {maximum}")
+    _check_document_max(session, size)
     if reason := memory_refusal(session, size, size_before):
         raise CommandError(f"OOM {reason}")
 
 
+def _least_size(session: Session, values: Sequence[bytes], size_before: int = 0) -> int:
+    """Return a lower bound for the stored size of a client's values. Raises CommandError if they are too large to measure."""
+    size, maximum = sum(map(len, values)), session.settings.json.document_max
+    if size > _ARGUMENT_FACTOR * maximum:
+        raise CommandError(f"ERR the JSON text has {size} bytes, and json.document_max is {maximum}")
+    return least_size(b",".join(values), max(maximum, size_before))
+
+
+def check_values(session: Session, values: Sequence[bytes], size_before: int) -> None:
+    """Raise CommandError if a document cannot hold a client's values. Call it before decoding them, which takes much memory."""
+    size = sum(map(len, values)) + len(values)
+    if size > SMALL_BYTES and (size > session.settings.json.document_max or memory_refusal(session, size, size_before)):
+        check_size(session, _least_size(session, values, size_before), size_before)
+
+
 def compact_argument(session: Session, argument: bytes) -> bytes:
-    """Like `compact`, but refuse a huge argument before decoding it, which would take many times its size in memory."""
-    if len(argument) > SMALL_BYTES:
-        maximum = session.settings.json.document_max
-        if len(argument) > _ARGUMENT_FACTOR * maximum:
-            raise CommandError(f"ERR the JSON text has {len(argument)} bytes, and json.document_max is {maximum}")
+    """Like `compact`, for an operand that is not stored. One that no document could hold is refused before it is decoded."""
+    if len(argument) > SMALL_BYTES and len(argument) > session.settings.json.document_max:
+        _check_document_max(session, _least_size(session, [argument]))
     return compact(argument)
 
 
@@ -121,18 +155,19 @@ def root_of(text: bytes) -> Match:
 def outermost(matches: Iterable[Match]) -> list[Match]:
     """Return the distinct matches that are not inside another one."""
     distinct = {(id(each.container), each.key): each for each in matches}
-    # By the id of a container: whether it is a match, or inside one.
     is_covered: dict[int, bool] = {}
+    return [each for each in distinct.values() if not _is_inside(each, distinct, is_covered)]
 
-    def is_inside(match: Match) -> bool:
-        parent = match.parent
-        if parent is None:
-            return False
-        if (known := is_covered.get(id(match.container))) is None:
-            known = is_covered[id(match.container)] = (id(parent.container), parent.key) in distinct or is_inside(parent)
-        return known
 
-    return [each for each in distinct.values() if not is_inside(each)]
+def _is_inside(match: Match, positions: Container[tuple[int, Any]], is_covered: dict[int, bool]) -> bool:
+    """Return whether a match is below one of the positions. ``is_covered`` keeps the results by the id of the container."""
+    parent = match.parent
+    if parent is None:
+        return False
+    if (known := is_covered.get(id(match.container))) is None:
+        known = (id(parent.container), parent.key) in positions or _is_inside(parent, positions, is_covered)
+        is_covered[id(match.container)] = known
+    return known
 
 
 class Edit:
@@ -144,26 +179,35 @@ class Edit:
         self._blob = own_blob(session, key, TYPE_NAME)
         self._stored = b"" if self._blob is None else bytes(self._blob)
         self.deadline = deadline or Deadline()
-        self.text = self._stored  # empty if there is no document
+        self.text = self._stored  # as of the last `encode`; empty if there is no document
         self.root = root_of(self.text)
+        self._inserted_bytes = 0  # since the last `encode`
+
+    def check_values(self, values: Sequence[bytes]) -> None:
+        """Raise CommandError if the document cannot hold a client's values. Call it before decoding them."""
+        check_values(self._session, values, len(self._stored))
 
     def find(self, path: Path) -> list[Match]:
         """Return the matches of a path. Raises CommandError if there is no document."""
         if not self.text:
             raise CommandError(NO_KEY)
-        self.root = root_of(self.text)
+        # Encoding checks the size. Doing it only when the size may have doubled keeps a series of changes linear in time.
+        if self._inserted_bytes > max(len(self.text), SMALL_BYTES):
+            self.encode()
         return path.matches(self.root, self.deadline)
 
     def check_insertion(self, texts: list[bytes], depths: list[int]) -> None:
         """Raise CommandError unless the document can hold the values once at each of the depths. Call it before copying them."""
-        deepest = max(depths, default=0)
+        deepest, size = max(depths, default=0), sum(map(len, texts)) * len(depths)
+        check_size(self._session, size, len(self._stored))
         for text in texts:
             check_depth(text, deepest)
-        check_size(self._session, sum(map(len, texts)) * len(depths), len(self._stored))
+        self._inserted_bytes += size
 
     def encode(self) -> None:
-        """Update `text` with the changes to the matches."""
+        """Update `text` with the changes to the matches, which become invalid. Raises CommandError if it is too large."""
         self.text = encode_value(self.root.get())
+        self.root, self._inserted_bytes = root_of(self.text), 0
         check_size(self._session, len(self.text), len(self._stored))
 
     def save(self, event: str) -> None:

@@ -56,7 +56,6 @@ class Path:
     """
 
     __slots__ = (
-        "_filters_read_root",
         "_keys",
         "has_regex",
         "is_legacy",
@@ -77,12 +76,11 @@ class Path:
         self.jsonpath = text
         parser = PathParser(text)
         self.segments = parser.parse()
-        self._filters_read_root = parser.filters_read_root
         self._keys: list[Any] = [_single_key(each) for each in self.segments]
         self.is_root = not self.segments
         self.is_static = None not in self._keys
         self.last_name: str | None = self._keys[-1] if self._keys and isinstance(self._keys[-1], str) else None
-        self.leading_names: tuple[str, ...] = () if self._filters_read_root else tuple(takewhile(_is_plain_name, self._keys))
+        self.leading_names: tuple[str, ...] = () if parser.filters_read_root else tuple(takewhile(_is_plain_name, self._keys))
         self.has_regex = parser.has_regex
 
     def find(self, document: Any, meter: Meter | None = None) -> list[Any]:
@@ -100,21 +98,22 @@ class Path:
         return [document]
 
     def matches(self, root: Match, deadline: Deadline) -> list[Match]:
-        """Return the positions of the matching values. The root must be undecoded or fully decoded."""
-        if self._filters_read_root:
-            root.decoded()
-        return select(self.segments, root, Evaluation(root, deadline))
+        """Return the positions of the matching values. It decodes only the values that it must look into."""
+        return select(self.segments, root, Evaluation(root, deadline, is_decoded=False), is_decoded=False)
 
     def parents(self, root: Match, deadline: Deadline) -> list[Match]:
         """Like `matches`, without the last segment."""
-        if self._filters_read_root:
-            root.decoded()
-        return select(self.segments[:-1], root, Evaluation(root, deadline))
+        return select(self.segments[:-1], root, Evaluation(root, deadline, is_decoded=False), is_decoded=False)
+
+
+def check_path_length(length: int) -> None:
+    """Raise CommandError if a path may not have so many bytes."""
+    if length > PATH_BYTES_MAX:
+        raise CommandError(f"ERR invalid JSONPath: it is longer than {PATH_BYTES_MAX} bytes")
 
 
 def _compile(text: bytes) -> Path:
-    if len(text) > PATH_BYTES_MAX:
-        raise CommandError(f"ERR invalid JSONPath: it is longer than {PATH_BYTES_MAX} bytes")
+    check_path_length(len(text))
     try:
         return Path(text.decode())
     except UnicodeDecodeError:

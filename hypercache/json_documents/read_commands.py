@@ -15,11 +15,13 @@ from hypercache.json_documents.documents import (
     compact_argument,
     json_command,
     no_path,
+    path_argument,
+    path_arguments,
     read_text,
     root_of,
 )
 from hypercache.json_documents.formatting import ReplyBudget, json_array, value_reply, with_whitespace
-from hypercache.json_documents.paths import Path, compile_path
+from hypercache.json_documents.paths import Path, check_path_length
 from hypercache.json_documents.selectors import Match
 from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
 from hypercache.resp.arguments import parse_int
@@ -46,16 +48,16 @@ def _text_for(session: Session, key: bytes, paths: list[Path]) -> bytes | None:
     return read_text(session, key) if any(each.is_root for each in paths) else _unchecked_text(session, key)
 
 
-def _selected(text: bytes, path: Path, budget: ReplyBudget, *, is_legacy: bool) -> bytes | None:
+def _selected(root: Match, path: Path, budget: ReplyBudget, *, is_legacy: bool) -> bytes | None:
     """Return the text of the first match for a legacy path, or else of an array of all matches."""
-    matches = path.matches(root_of(text), budget.deadline)
+    matches = path.matches(root, budget.deadline)
     if not is_legacy:
         return json_array(map(Match.get, matches), budget)
     return budget.spend(encode_value(matches[0].get())) if matches else None
 
 
 def _get_arguments(args: list[bytes], budget: ReplyBudget) -> tuple[list[Path], dict[bytes, bytes]]:
-    paths, whitespace, words = {}, {}, iter(args[2:])
+    paths, whitespace, words = [], {}, iter(args[2:])
     for word in words:
         option = word.upper()
         if option in _WHITESPACE_OPTIONS:
@@ -65,9 +67,8 @@ def _get_arguments(args: list[bytes], budget: ReplyBudget) -> tuple[list[Path], 
                 raise CommandError(f"ERR {option.decode()} may have {_WHITESPACE_BYTES_MAX} bytes")
             whitespace[option] = value
         elif option != b"NOESCAPE":
-            budget.deadline.check()
-            paths[word] = compile_path(word)
-    return list(paths.values()) or [ROOT], whitespace
+            paths.append(word)
+    return list(path_arguments(paths, budget.deadline).values()) or [ROOT], whitespace
 
 
 @json_command(
@@ -87,9 +88,9 @@ def json_get(session: Session, args: list[bytes]) -> bytes:
     text = _text_for(session, args[1], paths)
     if text is None:
         return nil(session.resp)
-    is_legacy, members = all(each.is_legacy for each in paths), []
+    root, is_legacy, members = root_of(text), all(each.is_legacy for each in paths), []
     for path in paths:
-        if (selected := _selected(text, path, budget, is_legacy=is_legacy)) is None:
+        if (selected := _selected(root, path, budget, is_legacy=is_legacy)) is None:
             raise no_path(path)
         members.append(selected if len(paths) == 1 else b"%b:%b" % (encode_value(path.text), selected))
     reply = members[0] if len(paths) == 1 else b"{%b}" % b",".join(members)
@@ -111,7 +112,7 @@ def json_get(session: Session, args: list[bytes]) -> bytes:
 )
 def json_mget(session: Session, args: list[bytes]) -> bytes:
     """Reply nil for a key that is missing or has another type."""
-    path, budget, replies = compile_path(args[-1]), ReplyBudget(session), []
+    path, budget, replies = path_argument(args[-1]), ReplyBudget(session), []
     for key in args[1:-1]:
         try:
             text = _text_for(session, key, [path])
@@ -119,7 +120,7 @@ def json_mget(session: Session, args: list[bytes]) -> bytes:
             if not error.line.startswith("WRONGTYPE"):
                 raise
             text = None
-        replies.append(bulk_or_nil(session.resp, text and _selected(text, path, budget, is_legacy=path.is_legacy)))
+        replies.append(bulk_or_nil(session.resp, text and _selected(root_of(text), path, budget, is_legacy=path.is_legacy)))
     return array(replies)
 
 
@@ -127,7 +128,7 @@ def _find(session: Session, args: list[bytes], budget: ReplyBudget) -> tuple[Pat
     """Evaluate ``key [path]``. The matches are None if the key is missing. A legacy path has at most one."""
     if len(args) > 3:
         raise arity_error(args)
-    path = compile_path(args[2]) if len(args) > 2 else ROOT
+    path = path_argument(args[2]) if len(args) > 2 else ROOT
     text = _text_for(session, args[1], [path])
     return path, None if text is None else path.matches(root_of(text), budget.deadline)[: 1 if path.is_legacy else None]
 
@@ -182,8 +183,9 @@ def json_arrindex(session: Session, args: list[bytes]) -> bytes:
     """The range excludes ``stop``, and 0 stands for the end. As in Redis, 3 and 3.0 differ."""
     if len(args) > 6:
         raise arity_error(args)
-    wanted = decode_document(compact_argument(session, args[3]))
+    check_path_length(len(args[2]))
     start, stop = (*map(parse_int, args[4:]), 0, 0)[:2]
+    wanted = decode_document(compact_argument(session, args[3]))
 
     def index_in(elements: list[Any]) -> bytes:
         elements = decode_document(encode_value(elements))

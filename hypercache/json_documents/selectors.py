@@ -6,11 +6,12 @@ the untouched values unchanged.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
 from time import monotonic
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
-from msgspec import Raw, Struct
+from msgspec import Raw, Struct, field
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.text import DAMAGED, DEPTH_MAX, decode_document, decode_level
@@ -22,6 +23,8 @@ MATCHES_MAX: Final = 2_000_000
 """The limit for the values that one segment selects."""
 
 TIMED_OUT: Final = f"ERR the JSON command took longer than {SECONDS_MAX:g} seconds"
+
+_Result = TypeVar("_Result")
 
 
 class Deadline:
@@ -67,10 +70,20 @@ class Match(Struct, gc=False):
         return value
 
     def decoded(self) -> Any:
-        """Return the fully decoded value. `opened` must not have been called."""
+        """Return the fully decoded value. Its opened containers stay the same objects, so other matches remain valid."""
         value = self.container[self.key]
         if type(value) is Raw:
             value = self.container[self.key] = decode_document(value)
+            return value
+        pending = [value]
+        while pending:
+            container = pending.pop()
+            for key in _keys(container):
+                kind = type(container[key])
+                if kind is Raw:
+                    container[key] = decode_document(container[key])
+                elif kind is dict or kind is list:
+                    pending.append(container[key])
         return value
 
     def child(self, key: str | int) -> Match:
@@ -94,14 +107,33 @@ class Evaluation(Struct, gc=False):
     root: Match
     deadline: Deadline
     meter: OperationCounter | None = None  # only for a decoded document
+    is_decoded: bool = True  # whether the document is free of `msgspec.Raw`
+    results: dict[object, Any] = field(default_factory=dict)
+
+    def once(self, key: object, compute: Callable[[], _Result]) -> _Result:
+        """Compute a result that is the same for all values that a filter tests.
+
+        A meter counts it every time, because replicas of all releases must agree on the count.
+        """
+        if self.meter is not None:
+            return compute()
+        if key not in self.results:
+            self.results[key] = compute()
+        result: _Result = self.results[key]
+        return result
 
 
 Condition = Callable[[Match, Evaluation], bool]
 
 
-def _keys(value: Any) -> Iterable[Any]:
+def _keys(value: Any) -> Collection[Any]:
     kind = type(value)
     return value if kind is dict else range(len(value)) if kind is list else ()
+
+
+def _check_count(count: int) -> None:
+    if count > MATCHES_MAX:
+        raise CommandError(f"ERR the JSONPath matches more than {MATCHES_MAX} values")
 
 
 class Segment(Struct, frozen=True):
@@ -110,6 +142,10 @@ class Segment(Struct, frozen=True):
     def select(self, match: Match, evaluation: Evaluation) -> Iterable[Match]:
         """Return the selected values below one value, in the order of the reply."""
         raise NotImplementedError
+
+    def least_count(self, match: Match) -> int:
+        """Return a lower bound for the number of selected values, without visiting them."""
+        return 0
 
 
 class Children(Segment, frozen=True):
@@ -131,6 +167,11 @@ class Children(Segment, frozen=True):
             elif -len(value) <= selector < len(value):
                 yield match.child(selector % len(value))
 
+    def least_count(self, match: Match) -> int:
+        """Count the elements in the slices."""
+        value = match.opened()
+        return sum(len(range(len(value))[each]) for each in self.selectors if type(each) is slice) if type(value) is list else 0
+
 
 class Wildcard(Segment, frozen=True):
     """All members or elements: ``.*``, ``[*]``."""
@@ -139,19 +180,23 @@ class Wildcard(Segment, frozen=True):
         """Return all children."""
         return map(match.child, _keys(match.opened()))
 
+    def least_count(self, match: Match) -> int:
+        """Count all children."""
+        return len(_keys(match.opened()))
+
 
 class Filter(Segment, frozen=True):
-    """The members or elements that meet a condition: ``[?(@.a > 1)]``."""
+    """The members or elements of a decoded value that meet a condition: ``[?(@.a > 1)]``."""
 
     condition: Condition
 
     def select(self, match: Match, evaluation: Evaluation) -> Iterable[Match]:
         """Return the children that meet the condition."""
-        return (child for child in map(match.child, _keys(match.decoded())) if self.condition(child, evaluation))
+        return (child for child in map(match.child, _keys(match.get())) if self.condition(child, evaluation))
 
 
 class Descendants(Segment, frozen=True):
-    """A value and all containers below it: ``..``. Another segment always follows."""
+    """A decoded value and all containers below it: ``..``. Another segment always follows."""
 
     def select(self, match: Match, evaluation: Evaluation) -> Iterator[Match]:
         """Yield parents before their children."""
@@ -161,23 +206,40 @@ class Descendants(Segment, frozen=True):
             if match.depth > DEPTH_MAX:
                 raise CommandError(DAMAGED)
             evaluation.deadline.check()
-            value = match.decoded()
+            value = match.get()
             yield match
             pending += reversed([match.child(key) for key in _keys(value) if type(value[key]) in (dict, list)])
 
 
-def select(segments: Iterable[Segment], start: Match, evaluation: Evaluation) -> list[Match]:
-    """Apply segments in order. Raises CommandError at the limits for time and matches."""
+def _check_least_count(segment: Segment, matches: list[Match], deadline: Deadline) -> None:
+    """Refuse a wildcard or slices with too many matches, before any of them is created."""
+    if type(segment) is Wildcard or (type(segment) is Children and slice in map(type, segment.selectors)):
+        count = 0
+        for match in matches:
+            deadline.check()
+            _check_count(count := count + segment.least_count(match))
+
+
+def select(segments: Iterable[Segment], start: Match, evaluation: Evaluation, *, is_decoded: bool = True) -> list[Match]:
+    """Apply segments in order. Raises CommandError at the limits for time and matches.
+
+    ``is_decoded`` is False if the value at ``start`` may contain `msgspec.Raw`.
+    """
     matches, check = [start], evaluation.deadline.check
     for segment in segments:
+        if not is_decoded and type(segment) in (Filter, Descendants):
+            is_decoded = True
+            for match in matches:
+                check()
+                match.decoded()
+        if start is evaluation.root and evaluation.meter is None:
+            _check_least_count(segment, matches, evaluation.deadline)
         selected: list[Match] = []
         for match in matches:
             check()
             if evaluation.meter is not None:
                 evaluation.meter.count_selection(segment, match.get())
-            for each in segment.select(match, evaluation):
-                selected.append(each)
-                if len(selected) > MATCHES_MAX:
-                    raise CommandError(f"ERR the JSONPath matches more than {MATCHES_MAX} values")
+            selected += islice(segment.select(match, evaluation), MATCHES_MAX + 1 - len(selected))
+            _check_count(len(selected))
         matches = selected
     return matches

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import math
 import operator
+import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw
 
 from hypercache.errors import CommandError
-from hypercache.json_documents.documents import ROOT, Edit, arity_error, compact_argument, json_command, update_reply
+from hypercache.json_documents.documents import ROOT, Edit, arity_error, compact_argument, json_command, path_argument, update_reply
 from hypercache.json_documents.formatting import number_reply
-from hypercache.json_documents.paths import compile_path
 from hypercache.json_documents.selectors import Match
-from hypercache.json_documents.text import INTEGERS, decode_document, encode_value
+from hypercache.json_documents.text import INTEGERS, compact, decode_document, encode_value
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.replies import array, bulk, integer, nil
 
@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 
 _NOT_A_NUMBER: Final = "ERR result is not a number"
 _INTEGER_BITS: Final = 64
+_SIGNED_INTEGERS: Final = range(-(1 << 63), 1 << 63)
+
+# This refuses a large value of another type before it is decoded.
+_STARTS_CONTAINER: Final = re.compile(rb"\s*+[\[{]")
 
 
 def _power(base: float, exponent: float) -> Any:
@@ -34,7 +38,8 @@ def _power(base: float, exponent: float) -> Any:
 
 def _calculate(session: Session, args: list[bytes], operation: Callable[[Any, Any], Any], event: str) -> bytes:
     """Reply with the new values: as JSON text in RESP2, and as an array in RESP3. Two integers yield an integer."""
-    path, operand = compile_path(args[2]), decode_document(compact_argument(session, args[3]))
+    path = path_argument(args[2])
+    operand = None if _STARTS_CONTAINER.match(args[3]) else decode_document(compact_argument(session, args[3]))
     if type(operand) not in (int, float):
         raise CommandError("ERR bad input number")
 
@@ -43,7 +48,8 @@ def _calculate(session: Session, args: list[bytes], operation: Callable[[Any, An
             result = operation(number, operand)
         except (OverflowError, ValueError):
             raise CommandError(_NOT_A_NUMBER) from None
-        if type(result) is int and result not in INTEGERS:
+        # As in Redis, a signed integer must stay one. A larger integer that a client has stored may use all 64 bits.
+        if type(result) is int and result not in (_SIGNED_INTEGERS if number in _SIGNED_INTEGERS else INTEGERS):
             raise CommandError("ERR numeric overflow")
         if not math.isfinite(result):
             raise CommandError(_NOT_A_NUMBER)
@@ -87,7 +93,7 @@ def json_toggle(session: Session, args: list[bytes]) -> bytes:
         match.set(not value)
         return not value
 
-    path, edit = compile_path(args[2]), Edit(session, args[1])
+    path, edit = path_argument(args[2]), Edit(session, args[1])
     results = edit.apply(edit.targets(path, (bool,)), change, "json.toggle")
     return update_reply(session, path, results, lambda each: bulk(encode_value(each)) if path.is_legacy else integer(each))
 
@@ -97,7 +103,9 @@ def json_strappend(session: Session, args: list[bytes]) -> bytes:
     """Reply with the new lengths in bytes."""
     if len(args) > 4:
         raise arity_error(args)
-    path, text = compile_path(args[2]) if len(args) > 3 else ROOT, compact_argument(session, args[-1])
+    path, edit = path_argument(args[2]) if len(args) > 3 else ROOT, Edit(session, args[1])
+    edit.check_values(args[-1:])
+    text = b"null" if _STARTS_CONTAINER.match(args[-1]) else compact(args[-1])
     suffix = decode_document(text)
     if type(suffix) is not str:
         raise CommandError("WRONGTYPE wrong type of value - expected a JSON string, in double quotes")
@@ -106,7 +114,6 @@ def json_strappend(session: Session, args: list[bytes]) -> bytes:
         match.set(value + suffix)
         return len(match.get().encode())
 
-    edit = Edit(session, args[1])
     targets = edit.targets(path, (str,))
     edit.check_insertion([text], [0 for each in targets if each])
     return update_reply(session, path, edit.apply(targets, change, "json.strappend"), integer)
@@ -114,10 +121,11 @@ def json_strappend(session: Session, args: list[bytes]) -> bytes:
 
 def _insert(session: Session, args: list[bytes], index: int | None, values: list[bytes], event: str) -> bytes:
     """Insert values before an index, or append them. Reply with the new lengths."""
-    path, edit, texts = compile_path(args[2]), Edit(session, args[1]), []
+    path, edit, texts = path_argument(args[2]), Edit(session, args[1]), []
+    edit.check_values(values)
     for value in values:
         edit.deadline.check()
-        texts.append(compact_argument(session, value))
+        texts.append(compact(value))
     inserted = list(map(Raw, texts))
 
     def change(match: Match, elements: list[Any]) -> int:
@@ -149,7 +157,7 @@ def json_arrpop(session: Session, args: list[bytes]) -> bytes:
     """Reply with JSON text, or nil for an empty array. An index outside of the array stands for the nearest end."""
     if len(args) > 4:
         raise arity_error(args)
-    path = compile_path(args[2]) if len(args) > 2 else ROOT
+    path = path_argument(args[2]) if len(args) > 2 else ROOT
     index = parse_int(args[3]) if len(args) > 3 else -1
 
     def change(match: Match, elements: list[Any]) -> bytes | None:
@@ -162,7 +170,7 @@ def json_arrpop(session: Session, args: list[bytes]) -> bytes:
 @json_command("json.arrtrim", 5, "write", "Trims arrays to a range.", "&key path #start #stop")
 def json_arrtrim(session: Session, args: list[bytes]) -> bytes:
     """The range includes ``stop``. Reply with the new lengths."""
-    path, start, stop = compile_path(args[2]), parse_int(args[3]), parse_int(args[4])
+    path, start, stop = path_argument(args[2]), parse_int(args[3]), parse_int(args[4])
 
     def change(match: Match, elements: list[Any]) -> int:
         last = stop if stop >= 0 else max(0, len(elements) + stop)

@@ -13,16 +13,18 @@ from hypercache.json_documents.documents import (
     Edit,
     arity_error,
     check_size,
-    compact_argument,
+    check_values,
     json_command,
     no_path,
     outermost,
+    path_argument,
+    path_arguments,
     root_of,
     write_text,
 )
-from hypercache.json_documents.paths import Path, compile_path
+from hypercache.json_documents.paths import Path
 from hypercache.json_documents.selectors import Deadline, Match
-from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
+from hypercache.json_documents.text import TYPE_NAME, compact, decode_document, encode_value
 from hypercache.resp.blobs import blob_changed, own_blob
 from hypercache.resp.placement import all_ok
 from hypercache.resp.replies import OK, integer, nil
@@ -49,15 +51,15 @@ def _with_float_arrays(value: Any, float_type: bytes) -> Any:
     return list(map(float, value))
 
 
-def _set_options(options: list[bytes], text: bytes) -> tuple[bytes, bytes]:
-    """Return the condition, if any, and the text to store."""
+def _set_options(options: list[bytes]) -> tuple[bytes, bytes]:
+    """Return the condition and the type of FPHA. Each may be empty."""
     condition, float_type, words = b"", b"", map(bytes.upper, options)
     for word in words:
         if word in (b"NX", b"XX") and not condition:
             condition = word
         elif word != b"FPHA" or float_type or (float_type := next(words, b"")) not in _FLOAT_LIMITS:
             raise CommandError(_SYNTAX_ERROR)
-    return condition, encode_value(_with_float_arrays(decode_document(text), float_type)) if float_type else text
+    return condition, float_type
 
 
 def _find_writable(edit: Edit, path: Path) -> list[Match]:
@@ -73,6 +75,7 @@ def _create(edit: Edit, path: Path, text: bytes) -> bool:
     """Add a value at a path that has no match. Return False if it has no parent object."""
     if path.is_root:
         edit.root = root_of(text)
+        edit.encode()
     elif not path.is_static:
         raise CommandError("ERR wrong static path")
     else:
@@ -84,7 +87,6 @@ def _create(edit: Edit, path: Path, text: bytes) -> bool:
             return False
         edit.check_insertion([text], [parents[0].depth + 1])
         parents[0].opened()[path.last_name] = Raw(text)
-    edit.encode()
     return True
 
 
@@ -99,7 +101,6 @@ def _set(edit: Edit, path: Path, text: bytes, condition: bytes = b"") -> bool:
     value = Raw(text)
     for match in matches:
         match.set(value)
-    edit.encode()
     return True
 
 
@@ -112,18 +113,25 @@ def _set(edit: Edit, path: Path, text: bytes, condition: bytes = b"") -> bool:
 )
 def json_set(session: Session, args: list[bytes]) -> bytes:
     """Replace all matches, or add a member to an object. Reply nil if the condition fails or the parent is missing."""
-    key, path, text, condition = args[1], compile_path(args[2]), compact_argument(session, args[3]), b""
-    if len(args) > 4:
-        condition, text = _set_options(args[4:], text)
-    if path.is_root and not condition:
+    key, path = args[1], path_argument(args[2])
+    condition, float_type = _set_options(args[4:]) if len(args) > 4 else (b"", b"")
+    if path.is_root and not condition and not float_type:
         blob = own_blob(session, key, TYPE_NAME)
+        if len(args[3]) > SMALL_BYTES:
+            check_values(session, args[3:4], 0 if blob is None else len(blob))
+        text = compact(args[3])
         if len(text) > SMALL_BYTES:
             check_size(session, len(text), 0 if blob is None else len(blob))
         write_text(session, key, blob, text, "json.set")
         return OK
     edit = Edit(session, key)
+    edit.check_values(args[3:4])
+    text = compact(args[3])
+    if float_type:
+        text = encode_value(_with_float_arrays(decode_document(text), float_type))
     if not _set(edit, path, text, condition):
         return nil(session.resp)
+    edit.encode()
     edit.save("json.set")
     return OK
 
@@ -145,13 +153,18 @@ def json_mset(session: Session, args: list[bytes]) -> bytes:
         raise arity_error(args)
     edits: dict[bytes, Edit] = {}
     deadline = Deadline()
-    for key, path_text, value in zip(args[1::3], args[2::3], args[3::3], strict=True):
+    paths = path_arguments(args[2::3], deadline)
+    for key, value in zip(args[1::3], args[3::3], strict=True):
         deadline.check()
-        path = compile_path(path_text)
         if key not in edits:
             edits[key] = Edit(session, key, deadline)
-        if not _set(edits[key], path, compact_argument(session, value)):
+        edits[key].check_values([value])
+    for key, path, value in zip(args[1::3], map(paths.__getitem__, args[2::3]), args[3::3], strict=True):
+        deadline.check()
+        if not _set(edits[key], path, compact(value)):
             raise no_path(path)
+    for edit in edits.values():
+        edit.encode()
     for edit in edits.values():
         edit.save("json.mset")
     return OK
@@ -177,15 +190,17 @@ def _merge(target: Match, patch: Any, deadline: Deadline) -> None:
 @json_command("json.merge", 4, "write denyoom", "Merges a value into the values at a path.", "&key path value", since="2.6.0")
 def json_merge(session: Session, args: list[bytes]) -> bytes:
     """As in Redis, a value that has nothing to be merged into is added as it is, including its nulls."""
-    path, text, edit = compile_path(args[2]), compact_argument(session, args[3]), Edit(session, args[1])
+    path, edit = path_argument(args[2]), Edit(session, args[1])
+    edit.check_values(args[3:])
+    text = compact(args[3])
     if matches := _find_writable(edit, path):
         edit.check_insertion([text], [each.depth for each in matches])
         patch = decode_document(text)
         for match in matches:
             _merge(match, patch, edit.deadline)
-        edit.encode()
     elif not _create(edit, path, text):
         return nil(session.resp)
+    edit.encode()
     edit.save("json.merge")
     return OK
 
@@ -193,7 +208,7 @@ def json_merge(session: Session, args: list[bytes]) -> bytes:
 def _optional_path(args: list[bytes]) -> Path:
     if len(args) > 3:
         raise arity_error(args)
-    return compile_path(args[2]) if len(args) > 2 else ROOT
+    return path_argument(args[2]) if len(args) > 2 else ROOT
 
 
 def _delete(session: Session, args: list[bytes]) -> bytes:

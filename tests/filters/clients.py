@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import hiredis
@@ -19,6 +20,16 @@ def parsed(reply: bytes) -> Any:
     reader = hiredis.Reader()
     reader.feed(reply)
     return reader.gets()
+
+
+def counted_calls(function: Any) -> tuple[Any, int]:
+    """Return a function's result, and a measure of its work: the number of calls and returns in it."""
+    events: list[None] = []
+    sys.setprofile(lambda frame, event, argument: events.append(None))
+    try:
+        return function(), len(events)
+    finally:
+        sys.setprofile(None)
 
 
 class FilterClient(EngineClient):

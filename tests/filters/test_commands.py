@@ -11,7 +11,7 @@ from hypercache.resp.replies import OK
 from hypercache.store import built_in_policies
 from hypercache.values import encoded
 from tests.changes.pipes import replay
-from tests.filters.clients import COMMANDS, FilterClient, parsed
+from tests.filters.clients import COMMANDS, FilterClient, counted_calls, parsed
 from tests.resp.exchange import request
 
 WRONG_TYPE = "-WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -337,6 +337,28 @@ def test_acl_categories_select_each_family() -> None:
     assert client.run("BF.EXISTS", "k", "a") == b":0\r\n"
     assert client.run("BF.ADD", "k", "a").startswith(b"-NOPERM")
     assert client.run("CF.EXISTS", "k", "a").startswith(b"-NOPERM")
+
+
+def test_commands_have_the_acl_categories_of_redis() -> None:
+    reads = {"exists", "mexists", "card", "count", "info", "debug", "scandump"}
+    for each in COMMANDS:
+        family, name = each.name.split(".")
+        expected = {"read" if name in reads else "write", {"bf": "bloom", "cf": "cuckoo"}[family]}
+        assert {*each.categories} - {"fast", "slow"} == expected, each.name
+
+
+@pytest.mark.parametrize(
+    "words", ["BF.MADD k", "BF.INSERT k ITEMS", "BF.MEXISTS k", "CF.INSERT k ITEMS", "CF.INSERTNX k ITEMS", "CF.MEXISTS k"]
+)
+def test_work_is_linear_in_the_number_of_items(words: str) -> None:
+    def work(count: int) -> int:
+        client = FilterClient()
+        assert client.call(*("BF.RESERVE k 0.01 2000" if words.startswith("BF") else "CF.RESERVE k 4000").split()) == b"OK"
+        reply, calls = counted_calls(lambda: client.call(*words.split(), *range(count)))
+        assert len(reply) == count
+        return calls
+
+    assert work(1000) <= 12 * work(100)
 
 
 def test_filters_are_refused_while_a_member_is_too_old() -> None:

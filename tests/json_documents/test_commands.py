@@ -98,8 +98,21 @@ SESSIONS = {
         SET k $ -9223372036854775809 => +OK
         GET k => ~-9.223372036854776e18
         SET k $ 3 => +OK
-        NUMPOWBY k . 40 => ~12157665459056928801 => *1|,12157665459056928801
+        NUMPOWBY k . 40 => -ERR numeric overflow
+        NUMPOWBY k . 39 => ~4052555153018976267 => *1|:4052555153018976267
         NUMPOWBY k . 99999999999 => -ERR numeric overflow
+        SET k $ [1,9223372036854775806,-9223372036854775808,-2,18446744073709551614] => +OK
+        NUMINCRBY k $[1] 1 => ~[9223372036854775807] => *1|:9223372036854775807
+        NUMINCRBY k $[0,1] 1 => -ERR numeric overflow
+        NUMINCRBY k $[0] 9223372036854775808 => -ERR numeric overflow
+        NUMINCRBY k $[2] -1 => -ERR numeric overflow
+        NUMMULTBY k $[1] 2 => -ERR numeric overflow
+        NUMMULTBY k $[2] -1 => -ERR numeric overflow
+        NUMPOWBY k $[3] 64 => -ERR numeric overflow
+        NUMPOWBY k $[3] 63 => ~[-9223372036854775808] => *1|:-9223372036854775808
+        NUMINCRBY k $[4] 1 => ~[18446744073709551615] => *1|,18446744073709551615
+        NUMINCRBY k $[4] 1 => -ERR numeric overflow
+        GET k $[0,1] => ~[1,9223372036854775807]
         SET k $ [1e2,1e16,1e-7,0.1,-9223372036854775808,18446744073709551615,18446744073709551616] => +OK
         GET k => ~[100.0,1e16,1e-7,0.1,-9223372036854775808,18446744073709551615,1.8446744073709552e19]
     """,
@@ -226,3 +239,26 @@ def test_script_merges_into_a_document() -> None:
     client = JSONClient('{"a":1}')
     script = "redis.call('JSON.MERGE', KEYS[1], '$', ARGV[1]) return redis.call('JSON.GET', KEYS[1])"
     assert json.loads(client.call("EVAL", script, 1, "k", '{"b":2}')) == {"a": 1, "b": 2}
+
+
+WITH_PATH = """
+    GET k _|GET k $ _|MGET k _|TYPE k _|RESP k _|DEBUG MEMORY k _|SET k _ 5|SET new _ 5|SET k _ 5 XX|MSET new $ 1 k _ 5|MERGE k _ 5
+    DEL k _|FORGET k _|CLEAR k _|NUMINCRBY k _ 1|NUMMULTBY k _ 2|NUMPOWBY k _ 2|TOGGLE k _|STRAPPEND k _ "x"|STRLEN k _
+    ARRAPPEND k _ 1|ARRINSERT k _ 0 1|ARRPOP k _|ARRTRIM k _ 0 0|ARRINDEX k _ 1|ARRLEN k _|OBJKEYS k _|OBJLEN k _
+"""
+
+
+def test_every_command_refuses_an_empty_path() -> None:
+    client = JSONClient("[1,2]")
+    requests = [f"JSON.{words}".split() for line in WITH_PATH.strip().splitlines() for words in line.strip().split("|")]
+    assert {words[0].lower() for words in requests} == {each.name for each in COMMANDS}
+    for words in requests:
+        reply = client.call(*(word.replace("_", "") for word in words))
+        assert str(reply) == "ERR invalid JSONPath: it is empty; the root is '$'", words
+    assert client.call("JSON.MGET", "k", "new", ".") == [b"[1,2]", None]
+
+
+def test_commands_have_the_acl_categories_of_redis() -> None:
+    reads = ["get", "mget", "type", "resp", "debug", "strlen", "arrindex", "arrlen", "objkeys", "objlen"]
+    for each in COMMANDS:
+        assert each.categories == ("read" if each.name.removeprefix("json.") in reads else "write", "slow", "json"), each.name

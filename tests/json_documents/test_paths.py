@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 
 from hypercache.errors import CommandError
+from hypercache.json_documents import conditions
 from hypercache.json_documents.paths import compile_path
 from tests.fuzz.json_paths import TOKENS, check_path
 from tests.json_documents.clients import JSONClient
@@ -95,3 +97,34 @@ def test_random_paths_are_refused_or_agree_on_stored_and_decoded_documents() -> 
     rng = random.Random(1)
     valid = sum(check_path(b"$" + b"".join(rng.choices(TOKENS, k=rng.randrange(1, 5)))) for _ in range(10_000))
     assert valid > 500
+
+
+@pytest.mark.parametrize("symbol", ["==", "!=", "<", "<=", ">", ">="])
+def test_sets_of_values_compare_like_their_pairs(symbol: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(1)
+    values = [0, 1, 1.0, 2.5, True, False, None, "", "a", [], {}, [1], [1.0], [True], {"a": 1, "b": [0]}, {"b": [0], "a": 1}]
+    document = [[rng.sample(values, rng.randrange(4)) for _ in range(2)] for _ in range(500)]
+    path = compile_path(f"$[?(@[0][*] {symbol} @[1][*])]".encode())
+    by_pairs = path.find(document)
+    monkeypatch.setattr(conditions, "_PAIRS_MAX", 0)
+    assert list(map(id, path.find(document))) == list(map(id, by_pairs))
+
+
+def random_paths(rng: random.Random, count: int) -> list[bytes]:
+    paths = (b"$" + b"".join(rng.choices(TOKENS, k=rng.randrange(1, 4))) for _ in itertools.count())
+    return list(itertools.islice((each for each in paths if each[1] in b".[" and check_path(each)), count))
+
+
+def test_several_paths_in_one_command_act_like_one_command_each() -> None:
+    rng = random.Random(2)
+    value = json.dumps({"a": [1, {"a": 1, "b": "x" * 300}], "b": {"a": [2, "y" * 300]}})
+    together, apart = JSONClient(), JSONClient()
+    for _ in range(150):
+        paths = random_paths(rng, 4)
+        for client in (together, apart):
+            client.call("JSON.SET", "k", "$", value)
+        found = {path.decode(): json.loads(apart.call("JSON.GET", "k", path)) for path in [b"$", *paths]}
+        assert json.loads(together.call("JSON.GET", "k", *paths, "$")) == found
+        changes = [word for path in paths if apart.call("JSON.SET", "k", path, value) == b"OK" for word in ("k", path, value)]
+        assert not changes or together.call("JSON.MSET", *changes) == b"OK"
+        assert together.call("JSON.GET", "k") == apart.call("JSON.GET", "k")
