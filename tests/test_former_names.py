@@ -15,20 +15,30 @@ from pathlib import Path
 from pkgutil import resolve_name
 from types import SimpleNamespace
 
+import msgspec
 import pytest
+from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 import hypercache
+from hypercache.changes.units import UnitHead
+from hypercache.config import ClusterSettings
 from hypercache.errors import ConfigurationError
 from hypercache.former_names.aliases import AttributeAlias
 from hypercache.former_names.attributes import ATTRIBUTES
 from hypercache.former_names.members import RENAMED
 from hypercache.former_names.modules import MOVED
 from hypercache.former_names.parameters import PARAMETERS
+from hypercache.listeners import Listeners
+from hypercache.replication.stream.inbound import InboundStream
+from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.resp import placement
 from hypercache.storage_tier.write_behind.backfill import Backfill
+from hypercache.storage_tier.write_behind.sender import Sender
 from hypercache.wire import tracing
 from tests.resp.exchange import EngineClient
+from tools.python_surface import load
+from tools.released_source import COMMITS
 
 SAME_OBJECT = """
 from {former} import {name} as former
@@ -195,3 +205,70 @@ def test_former_helpers_work(tmp_path):
     assert not resolve_name("hypercache.persist.traces:holds_stores")(tmp_path)
     with pytest.raises(ConfigurationError, match="cannot be read"):
         resolve_name("hypercache.tap:read_config")(str(tmp_path))
+
+
+def distinct_value(default, number):
+    if isinstance(default, msgspec.Struct):
+        return msgspec.structs.replace(default)
+    return default if isinstance(default, bool | tuple) else type(default)(1000 + number)
+
+
+@pytest.mark.parametrize("release", COMMITS)
+def test_settings_take_the_positional_arguments_of_each_release(release):
+    recorded = load(release)["hypercache.config"]
+    for name in (name for name in recorded if name.endswith("Settings")):
+        section, fields = resolve_name(f"hypercache.config:{name}"), re.findall(r"\w+", recorded[name])
+        values = [distinct_value(getattr(section(), field), number) for number, field in enumerate(fields)]
+        made = section(*values)
+        assert [field for field, value in zip(fields, values, strict=True) if getattr(made, field) is not value] == [], name
+
+
+def test_ambiguous_positional_arguments_have_the_current_order():
+    settings = ClusterSettings("7379", (), 3, 7, 0.5, 2.0, 9.0)
+    assert (settings.bootstrap_expect, settings.connect_timeout, settings.busy_timeout) == (3, 9.0, ClusterSettings().busy_timeout)
+
+
+@pytest.mark.parametrize("release", COMMITS[2:])
+def test_command_takes_the_positional_arguments_of_a_release(release):
+    command = msgspec.structs.replace(EngineClient().session.server.table.find(b"GET"), calls=5, failures=6, tips="tip")
+    made = type(command)(
+        *(getattr(command, name) for name in re.findall(r"\w+", load(release)["hypercache.resp.table"]["Command"]))
+    )
+    assert (made.calls, made.failures, made.tips, made.may_publish) == (5, 6, "tip", False)
+
+
+def test_sender_with_the_written_argument_skips_superseded_changes():
+    taken, link = [], SimpleNamespace(usable=True)
+    arguments = {"link": lambda: link, "read": lambda position: succeed([]), "refused": None, "clock": Clock()}
+    sender = Sender(1, written=lambda: 7, taken=lambda: taken.append(sender.position), **arguments)
+    sender.go()
+    assert taken == [7]
+
+
+def test_stale_writes_work_without_the_records_of_failovers():
+    ring = SimpleNamespace(changed=Listeners(), committed=SimpleNamespace(live=(), own_id=1))
+    arguments = {"awaited": None, "is_skewed": None, "merges_partitions": False}
+    stale_writes = StaleWrites(None, SimpleNamespace(ring=ring), SimpleNamespace(failed={}), **arguments)
+    assert stale_writes.accepts_unit(SimpleNamespace(node_id=2, boot=1), [])
+
+
+def test_unit_without_a_request_number_follows_all_records():
+    stream = InboundStream(SimpleNamespace(backlog_bytes=0), 1)
+    stream.applied_records(1, 99)
+    stream.applied_parts(UnitHead(5, 0, 0, 0), 1, [])
+    assert (stream.position, stream.torn) == (5, False)
+
+
+def test_cached_function_takes_its_bound_instance():
+    @hypercache.cached(ttl=1)
+    def page(owner, path): ...
+
+    assert type(page)(page._cache, bound=("ann",)).key("/me") == page.key("ann", "/me")
+
+
+def test_next_warning_time_of_a_cached_function_delays_its_warnings(caplog):
+    shared = resolve_name("hypercache.caching.transports:SharedState")()
+    for seconds, count in ((float("inf"), 0), (0.0, 1)):
+        shared.next_warning_at = seconds
+        shared.recorder.warn("the cache is unavailable")
+        assert (len(caplog.records), shared.next_warning_at > 0) == (count, True)

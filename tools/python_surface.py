@@ -177,6 +177,8 @@ def _name_breaks(module: types.ModuleType, path: str, recorded: str | None) -> l
     current = _member_parameters(value, member) if member else _parameters(value)
     if recorded is None or current in (None, recorded):
         return []
+    if not member and [each.name for each in parse_parameters(recorded)] in getattr(value, "former_orders", ()):
+        return []
     function = getattr(value, member or "__init__", None) if member or isinstance(value, type) else value
     keywords = getattr(function, "former_keywords", {})
     old = [each.replace(name=keywords.get(each.name, each.name)) for each in parse_parameters(recorded)]

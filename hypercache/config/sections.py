@@ -10,6 +10,7 @@ import msgspec
 
 from hypercache import limits
 from hypercache.config.bounds import Spec
+from hypercache.former_names.orders import FormerOrders
 from hypercache.releases import FEATURE_LEVEL_MAX
 
 if TYPE_CHECKING:
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
 _INT_MAX: Final = (1 << 31) - 1
 
 
-class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    pass
+class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True, metaclass=FormerOrders):
+    """A new field comes last, because programs may pass the others by position."""
 
 
 class NodeSettings(_Section, frozen=True):
@@ -78,7 +79,6 @@ class ClusterSettings(_Section, frozen=True):
     id: Annotated[int, Spec(max=(1 << 64) - 1)] = 0
     heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.HEARTBEAT_INTERVAL_SECONDS
     silence: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LINK_SILENCE_SECONDS
-    busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = limits.BUSY_TIMEOUT_SECONDS
     connect_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.CONNECT_TIMEOUT_SECONDS
     hello_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.HELLO_TIMEOUT_SECONDS
     auth_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.AUTH_TIMEOUT_SECONDS
@@ -106,6 +106,7 @@ class ClusterSettings(_Section, frozen=True):
     relay: bool = True
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS
     max_feature_level: Annotated[int, Spec(max=FEATURE_LEVEL_MAX)] = 0
+    busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = limits.BUSY_TIMEOUT_SECONDS
 
 
 class AdminSettings(_Section, frozen=True):
@@ -313,9 +314,9 @@ class Settings(_Section, frozen=True):
     rate: RateSettings = RateSettings()
     tracing: TracingSettings = TracingSettings()
     plugins: PluginSettings = PluginSettings()
-    json: JSONSettings = JSONSettings()
     encoding: EncodingSettings = EncodingSettings()
     log: LogSettings = LogSettings()
+    json: JSONSettings = JSONSettings()
 
 
 @cache

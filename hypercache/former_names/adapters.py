@@ -2,15 +2,34 @@
 
 from __future__ import annotations
 
+import inspect
+from collections import defaultdict
 from functools import cached_property, wraps
 from importlib import import_module
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.former_names.protocols import add_contract_members, declare_store_time
 from hypercache.listeners import Listeners
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import ModuleType
+
+
+def _widens(current: Any, *, optional: Sequence[str] = (), added: Sequence[str] = ()) -> Callable[[Any], Any]:
+    """Like `functools.wraps`, with a signature in which some parameters are optional, and keywords are added."""
+
+    def decorate(function: Any) -> Any:
+        old = inspect.signature(current).parameters.values()
+        new = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in added]
+        function = wraps(current)(function)
+        function.__signature__ = inspect.Signature(
+            [*(each.replace(default=None) if each.name in optional else each for each in old), *new]
+        )
+        return function
+
+    return decorate
 
 
 def _add_holds(module: ModuleType) -> None:
@@ -33,7 +52,7 @@ def _adapt_replicator(module: ModuleType) -> None:
     """``RingReplicator(make_feed=...)`` took a factory that has no argument for the recipient, and `Ring.changed` was a list."""
     current = module.RingReplicator.__init__
 
-    @wraps(current)
+    @_widens(current, optional=["new_feed"], added=["make_feed"])
     def initialize(self: Any, keyspace: Any, changes: Any, ring: Any, *, make_feed: Any = None, **named: Any) -> None:
         def new_feed(extended: bool, recipient: Any) -> Any:
             feed = make_feed(extended)
@@ -53,7 +72,7 @@ def _default_backfill_progress(module: ModuleType) -> None:
     """``Backfill`` had no argument for its progress, and attached itself to the read-through."""
     current = module.Backfill.__init__
 
-    @wraps(current)
+    @_widens(current, optional=["progress"])
     def initialize(self: Any, keyspace: Any, queue: Any, reading: Any, *arguments: Any, **named: Any) -> None:
         if "progress" not in named:
             progress = named["progress"] = module.BackfillProgress()
@@ -158,17 +177,93 @@ def _add_batches(module: ModuleType) -> None:
     module.ProxyRouter.batches = None
 
 
+def _default_failover_records(module: ModuleType) -> None:
+    """``StaleWrites`` knew only the failovers that the node took part in, and left the inbound streams to its caller."""
+    current = module.StaleWrites.__init__
+
+    @_widens(current, optional=["recorded", "inbound"])
+    def initialize(
+        self: Any, keyspace: Any, replicator: Any, failover: Any, recorded: Any = None, inbound: Any = None, **named: Any
+    ) -> None:
+        if recorded is None:
+            recorded = SimpleNamespace(records={}, holds_back=lambda node_id: False)
+        if inbound is None:
+            inbound = SimpleNamespace(by_node=defaultdict(SimpleNamespace))
+        current(self, keyspace, replicator, failover, recorded, inbound, **named)
+
+    module.StaleWrites.__init__ = initialize
+
+
+def _adapt_sender(module: ModuleType) -> None:
+    """``Sender(read=...)`` returned only the changes, and ``written`` the number of the last one in the queue."""
+    current = module.Sender.__init__
+
+    @_widens(current, optional=["batch", "progressed"], added=["written"])
+    def initialize(self: Any, node_id: int, *, read: Any, written: Any = None, **named: Any) -> None:
+        def read_unit(position: int) -> Any:
+            last = written()
+            if last <= position:
+                return None
+            return read(position).addCallback(lambda changes: (changes, changes[-1].number if changes else last))
+
+        defaults = {"batch": module.REPLICATION_WINDOW_COUNT, "progressed": lambda: None}
+        current(self, node_id, read=read if written is None else read_unit, **(defaults | named))
+
+    module.Sender.__init__ = initialize
+
+
+def _accept_bound_instance(module: ModuleType) -> None:
+    """``CachedFunction(cache, bound)`` took a tuple with the instance of a bound method."""
+    current = module.Wrapper.__init__
+
+    def initialize(self: Any, cache: Any, bound: tuple[object, ...] = ()) -> None:
+        current(self, cache)
+        if bound:
+            vars(self).update(vars(self._bind(*bound)))
+
+    module.Wrapper.__init__ = initialize
+
+
+class _WarningTimes(dict[str, float]):
+    """By message, when it may be logged again. ``earliest`` applies to those that were not logged yet."""
+
+    earliest = 0.0
+
+    def get(self, message: str, default: object = None) -> float:
+        return super().get(message, self.earliest)
+
+
+def _add_next_warning(module: ModuleType) -> None:
+    """``SharedState.next_warning_at`` was one time for all warnings."""
+
+    def read(shared: Any) -> float:
+        times = shared.recorder._next_at
+        return float(max([getattr(times, "earliest", 0.0), *times.values()]))
+
+    def assign(shared: Any, seconds: float) -> None:
+        times = shared.recorder._next_at = _WarningTimes()
+        times.earliest = seconds
+
+    module.SharedState.next_warning_at = property(read, assign)
+
+
 ADAPTERS: Final = {
+    "caching.functions": _accept_bound_instance,
+    "caching.transports": _add_next_warning,
+    "changes.merge": declare_store_time,
+    "core.contracts": add_contract_members,
     "proxy.reads": _add_serve_near,
     "proxy.router": _add_batches,
     "replication.stream.feed": _add_holds,
     "replication.stream.replicator": _adapt_replicator,
     "replication.sync.groups": _report_awaited_slots,
+    "replication.sync.stale_writes": _default_failover_records,
     "resp.table": _add_everywhere,
     "roles.role": _accept_start_method,
     "roles.wiring.notifications": _set_notification_clocks,
     "routing.forwarding": _add_send_batch,
     "routing.pending_batch": _add_batch_replies,
     "storage_tier.write_behind.backfill": _default_backfill_progress,
+    "storage_tier.write_behind.sender": _adapt_sender,
 }
 """By module, the function that adapts it when it has been loaded."""

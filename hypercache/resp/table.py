@@ -13,6 +13,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.former_names.orders import FormerOrders
 from hypercache.limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
@@ -109,7 +110,7 @@ class Shares(msgspec.Struct, frozen=True):
     same_assignment: bool = False
 
 
-class Command(msgspec.Struct):
+class Command(msgspec.Struct, metaclass=FormerOrders):
     """A command, or a subcommand of a container such as CLIENT.
 
     Attributes:
@@ -210,7 +211,6 @@ class Command(msgspec.Struct):
     before_auth: bool = False
     touches_session: bool = False
     only_runs: bool = False
-    may_publish: bool = False  # whether it may publish a message on the node to which it is forwarded
     calls: int = 0
     durations: Durations = msgspec.field(default_factory=Durations)
     failures: int = 0
@@ -227,6 +227,7 @@ class Command(msgspec.Struct):
     traits: frozenset[Trait] = frozenset()
     timeout: float = 0.0
     is_async: bool = False
+    may_publish: bool = False  # whether it may publish a message on the node to which it is forwarded
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.proxy.batches import Batches
 from hypercache.resp.replies import NIL2, OK
 from hypercache.ring import NO_NODE
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
@@ -53,3 +54,27 @@ def test_near_cache_fills_a_pending_batch():
     client.run("GET", key)
     assert proxy.router.reads.serve_near(*batch)
     assert done == [NIL2]
+
+
+def test_batches_forward_and_coalesce():
+    net, proxy, key = cached()
+    session, done = proxy.client().session, []
+    batches = Batches(proxy.router.forwarding, session.server.table.find(b"GET"), coalesce=True)
+
+    def run(*requests):
+        entries = [session.server.table.resolve(each) for each in requests]
+        pending = collect_replies(len(requests), done.append, net.clock.seconds() + 1)
+        return batches.run(session, entries, requests, pending, proxy.router.primaries(session.store))
+
+    assert not run([b"PING"])
+    assert run([b"SET", key, b"v"], [b"INCR", net.key_of(1)])
+    settle(net)
+    assert run([b"GET", key], [b"GET", net.key_of(1)])
+    assert run([b"GET", key])
+    assert (batches.joined, batches.waiting) == (1, 1)
+    batches.writes(session.store.name, [key])
+    assert run([b"GET", key])
+    settle(net)
+    assert (batches.joined, batches.waiting, batches.lane_for(session.store, 2)) == (1, 0, {})
+    value = b"$1\r\nv\r\n"
+    assert sorted(done) == sorted([[OK, b":1\r\n"], [value, b"$1\r\n1\r\n"], [value], [value]])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -115,8 +116,8 @@ class InboundStream:
         """Record that the records of anti-entropy with a request number were applied."""
         self.torn, self._records_request = True, max(self._records_request, (boot, number))
 
-    def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part], number: int) -> None:
-        """Record that the unit with a request number was applied."""
+    def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part], number: int = sys.maxsize) -> None:
+        """Record that the unit with a request number was applied. By default, it is the latest request."""
         if boot != self.boot or self.torn:
             # The backlog lacks the changes that arrived outside a unit.
             self.pop_backlog()
