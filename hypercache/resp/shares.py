@@ -22,9 +22,21 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
+    from hypercache.resp.acl.permissions import Denial
+
     Declaration = Callable[[Callable[[Session, list[bytes]], Any]], Command]
 
-__all__ = ["Shares", "call", "decode_reply", "gather_command", "key_slot", "owned_slots", "require_key_access", "share_query"]
+__all__ = [
+    "Shares",
+    "call",
+    "decode_reply",
+    "gather_command",
+    "has_key_access",
+    "key_slot",
+    "owned_slots",
+    "require_key_access",
+    "share_query",
+]
 
 
 class CommandSession(Session, ABC):
@@ -113,14 +125,25 @@ def decode_reply(reply: bytes) -> Any:
 def require_key_access(session: Session, prefixes: Iterable[bytes], write: bool = False) -> None:
     """Raise CommandError, and add an entry to ACL LOG, unless the user may read (or write) all keys with these prefixes."""
     own = _command_session(session, "require_key_access")
-    permissions = own.account.permissions
+    denial = _first_denial(own, prefixes, write)
+    if denial is not None:
+        own.server.users.denials.add(own, denial.reason, denial.name, context="lua" if own.scripted else "")
+        raise CommandError(denial.line())
+
+
+def has_key_access(session: Session, prefixes: Iterable[bytes], write: bool = False) -> bool:
+    """Return whether `require_key_access` would pass. It adds no entry to ACL LOG, so it suits a command that filters a list."""
+    return _first_denial(_command_session(session, "has_key_access"), prefixes, write) is None
+
+
+def _first_denial(session: CommandSession, prefixes: Iterable[bytes], write: bool) -> Denial | None:
+    permissions = session.account.permissions
     if permissions is None:
-        return
-    for prefix in prefixes:
-        denial = permissions.prefix_denial(own.entry, own.request, own.store.name, prefix, write=write)
-        if denial is not None:
-            own.server.users.denials.add(own, denial.reason, denial.name, context="lua" if own.scripted else "")
-            raise CommandError(denial.line())
+        return None
+    denials = (
+        permissions.prefix_denial(session.entry, session.request, session.store.name, each, write=write) for each in prefixes
+    )
+    return next(filter(None, denials), None)
 
 
 def _command_session(session: Session, function: str, *, in_share_query: bool = False) -> CommandSession:

@@ -13,7 +13,7 @@ from hypercache.interfaces import IKeyObserver, IMemoryReporter, IMetadataObserv
 from hypercache.search.arguments import quoted
 from hypercache.search.documents import read_content
 from hypercache.search.index import Index
-from hypercache.search.schema import Schema, decode_definition
+from hypercache.search.schema import ALL_KEYS, Schema, decode_definition
 from hypercache.search.vector_support import require_numpy
 from hypercache.store_plugins import StoreView, state_of
 
@@ -66,13 +66,14 @@ class Catalog:
     def __init__(self, view: StoreView) -> None:
         self.view = view
         self.definitions: dict[bytes, bytes] = {}
+        self.prefixes: dict[bytes, tuple[bytes, ...]] = {}  # of each definition, also if this node cannot build its index
         self._indexers: dict[bytes, Indexer] = {}
         self._errors: dict[bytes, str] = {}  # the error line for each index that this node cannot build
 
     def metadata_changed(self, entries: Mapping[bytes, bytes]) -> None:
         """Create and drop indexes."""
         for name in [name for name, definition in self.definitions.items() if entries.get(name) != definition]:
-            del self.definitions[name]
+            del self.definitions[name], self.prefixes[name]
             if self._errors.pop(name, None) is None:
                 self._indexers.pop(name).close()
         for name, definition in entries.items():
@@ -95,8 +96,10 @@ class Catalog:
         return self._indexers[name]
 
     def _create(self, name: bytes, definition: bytes) -> None:
+        self.prefixes[name] = ALL_KEYS  # a definition that cannot be parsed may cover any key
         try:
             schema = decode_definition(definition)
+            self.prefixes[name] = schema.prefixes
             if schema.has_vectors:
                 require_numpy()
         except CommandError as error:

@@ -1,7 +1,7 @@
 """The ``FT.*`` commands. They run on the client's node, and send the primaries the queries of `shard_queries`.
 
-A proxy has no definitions. So FT.SEARCH and FT.INFO learn an index's prefixes from the answers, and then check the ACL.
-The other commands are ``cluster_wide``, which makes a proxy forward them to a node.
+Each command first checks the user's key permissions. FT.SEARCH and FT.INFO also run on proxies (`access`). The other commands are
+``cluster_wide``, which makes a proxy forward them to a node.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.replies import OK, bulks
 from hypercache.resp.reply_limit import check_reply_size
-from hypercache.resp.shares import Shares, call, decode_reply, gather_command, require_key_access
+from hypercache.resp.shares import Shares, call, decode_reply, gather_command, has_key_access, require_key_access
 from hypercache.resp.table import command
-from hypercache.search.arguments import unsupported
+from hypercache.search.access import permitted_answers, with_read_access
+from hypercache.search.arguments import Arguments, unsupported
 from hypercache.search.catalog import STORAGE_TIER_ERROR, catalog_of, no_such_index
 from hypercache.search.execution import merge
 from hypercache.search.limits import DELETE_BATCH_COUNT, DELETE_TIMEOUT_SECONDS, INDEXES_MAX_COUNT
@@ -39,11 +40,18 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _ALREADY_EXISTS: Final = "ERR Index already exists"
-_UNSUPPORTED_COMMANDS: Final = (
-    *("add", "aggregate", "aliasadd", "aliasdel", "aliaslist", "aliasupdate", "alter", "config", "cursor", "del", "dictadd"),
-    *("dictdel", "dictdump", "drop", "explain", "explaincli", "get", "hybrid", "mget", "profile", "spellcheck", "sugadd"),
-    *("sugdel", "sugget", "suglen", "synadd", "syndump", "synupdate", "tagvals"),
-)
+# By the ACL categories that they have in Redis 8, besides @search and @slow.
+_UNSUPPORTED_COMMANDS: Final = {
+    "": (
+        "aliasadd aliasdel aliaslist aliasupdate alter dictadd dictdel dictdump explain explaincli spellcheck synadd syndump "
+        "synupdate"
+    ),
+    "read": "aggregate cursor get hybrid mget profile sugget suglen",
+    "write": "add del sugadd sugdel",
+    "admin": "config",
+    "read dangerous": "tagvals",
+    "write dangerous": "drop",
+}
 
 _command = partial(gather_command, group="search", belongs="search")
 
@@ -62,8 +70,9 @@ _command = partial(gather_command, group="search", belongs="search")
 )
 def ft_create(session: Session, args: list[bytes]) -> Any:
     """Store the definition. Each node then builds its own index."""
-    schema, catalog = parse_schema(args[2:]), catalog_of(session)
-    require_key_access(session, schema.prefixes)
+    catalog = catalog_of(session)
+    require_key_access(session, catalog.prefixes.get(args[1], ()))
+    schema = parse_schema(args[2:], partial(require_key_access, session))
     if catalog.view.has_storage_tier:
         raise CommandError(STORAGE_TIER_ERROR)
 
@@ -86,22 +95,20 @@ def ft_create(session: Session, args: list[bytes]) -> Any:
     complexity="O(1), or with DD O(N) for N documents",
     cluster_wide=True,
     timeout=DELETE_TIMEOUT_SECONDS,
+    belongs="search dangerous",
 )
 def ft_dropindex(session: Session, args: list[bytes]) -> Any:
     """Delete the documents first, so that an interrupted command can be repeated."""
-    if [each.upper() for each in args[2:]] not in ([], [b"DD"]):
-        raise CommandError("ERR syntax error: the only option of FT.DROPINDEX is DD")
-    name, deletes_documents, catalog = args[1], len(args) > 2, catalog_of(session)
-    definition = catalog.definitions.get(name)
-    if definition is None:
-        raise no_such_index(name)
-    try:
-        prefixes = decode_definition(definition).prefixes
-    except CommandError:
-        prefixes = (b"",)  # it may cover any key
+    name, options, catalog = args[1], Arguments(args[2:]), catalog_of(session)
+    deletes_documents, prefixes = options.accept("DD"), catalog.prefixes.get(name, ())
     require_key_access(session, prefixes)
     if deletes_documents:
         require_key_access(session, prefixes, write=True)
+    if options:
+        raise CommandError("ERR syntax error: the only option of FT.DROPINDEX is DD")
+    definition = catalog.definitions.get(name)
+    if definition is None:
+        raise no_such_index(name)
 
     def drop_definition() -> Generator[Any, Any, bytes]:
         if not (yield catalog.view.metadata.compare_and_set(name, definition, None)):
@@ -138,23 +145,24 @@ def ft_dropindex(session: Session, args: list[bytes]) -> Any:
 )
 def ft_search(session: Session, args: list[bytes]) -> Shares:
     """Merge the best matches of each primary, then read the documents of the page."""
+    return with_read_access(session, args[1], partial(_search, session, args))
+
+
+def _search(session: Session, args: list[bytes], permitted: tuple[bytes, ...] | None) -> Shares:
     request = parse_request(args[1:], session.resp)
+    request.permitted = permitted
     encoded = msgspec.msgpack.encode(request)
 
     def choose_page(replies: list[bytes]) -> bytes | Shares:
-        answers = _permitted(session, replies)
+        answers = permitted_answers(session, replies)
         total, keys = merge(request, [each.matches for each in answers if each.matches is not None])
         if keys and request.has_content and answers[0].results is None:
-            return Shares(read_page, [encoded, *keys], lambda more: _page(session, request, total, keys, _permitted(session, more)))
+            return Shares(
+                read_page, [encoded, *keys], lambda more: _page(session, request, total, keys, permitted_answers(session, more))
+            )
         return _page(session, request, total, keys, answers)
 
     return Shares(find_matches, [encoded], choose_page)
-
-
-def _permitted(session: Session, replies: list[bytes]) -> list[Answer]:
-    answers = decode_answers(replies, Answer)
-    require_key_access(session, {prefix for each in answers for prefix in each.prefixes})
-    return answers
 
 
 def _page(session: Session, request: Request, total: int, keys: list[bytes], answers: list[Answer]) -> bytes:
@@ -173,17 +181,27 @@ def ft_info(session: Session, args: list[bytes]) -> Shares:
 
     def join(replies: list[bytes]) -> bytes:
         nodes = decode_answers(replies, Statistics)
+        if any(each.definition != nodes[0].definition for each in nodes):
+            raise no_such_index(args[1])  # it was replaced meanwhile
         schema = decode_definition(nodes[0].definition)
         require_key_access(session, schema.prefixes)
         return info_reply(session.resp, args[1], schema, nodes)
 
-    return Shares(count_documents, args[1:], join)
+    return with_read_access(session, args[1], lambda _: Shares(count_documents, args[1:], join))
 
 
-@_command("ft._list", 1, "readonly", "Returns the names of the indexes.", complexity="O(N) for N indexes", cluster_wide=True)
+@_command(
+    "ft._list",
+    1,
+    "readonly",
+    "Returns the names of the indexes.",
+    complexity="O(N) for N indexes",
+    cluster_wide=True,
+    belongs="search admin",
+)
 def ft_list(session: Session, args: list[bytes]) -> bytes:
-    """List the indexes of the selected store."""
-    return bulks(sorted(catalog_of(session).definitions))
+    """List the indexes of the selected store whose keys the user may read."""
+    return bulks(sorted(name for name, prefixes in catalog_of(session).prefixes.items() if has_key_access(session, prefixes)))
 
 
 def _refuse(session: Session, args: list[bytes]) -> bytes:
@@ -191,7 +209,8 @@ def _refuse(session: Session, args: list[bytes]) -> bytes:
 
 
 REFUSED_COMMANDS: Final = {
-    f"ft_{name}": command(f"ft.{name}", -1, "", "Not supported.", group="search", belongs="search")(_refuse)
-    for name in _UNSUPPORTED_COMMANDS
+    f"ft_{name}": command(f"ft.{name}", -1, "", "Not supported.", group="search", belongs=f"search {categories}")(_refuse)
+    for categories, names in _UNSUPPORTED_COMMANDS.items()
+    for name in names.split()
 }
 """The other ``FT.*`` commands of Redis. "Unknown command" would make clients report that the whole module is missing."""

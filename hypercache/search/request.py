@@ -30,6 +30,8 @@ class Request(msgspec.Struct):
     has_content: bool = True
     returned: dict[bytes, bytes] | None = None  # the field or path for each name in the reply; None for whole documents
     timeout: float = QUERY_TIMEOUT_SECONDS
+    # The prefixes that the user's permissions were checked for; None if it may read all keys. Empty asks only for the prefixes.
+    permitted: tuple[bytes, ...] | None = None
 
     @property
     def end(self) -> int:

@@ -13,12 +13,15 @@ from hypercache.search.limits import DIMENSIONS_MAX_COUNT, FIELDS_MAX_COUNT
 from hypercache.search.text import STOP_WORDS, fold_case
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
 TAG: Final = "TAG"
 TEXT: Final = "TEXT"
 NUMERIC: Final = "NUMERIC"
 VECTOR: Final = "VECTOR"
+
+ALL_KEYS: Final = (b"",)
+"""The prefixes of an index without PREFIX."""
 
 # A stored definition is this byte, then the arguments of FT.CREATE after the index name as a MessagePack array.
 _FORMAT_VERSION: Final = b"\x01"
@@ -75,7 +78,7 @@ class Schema(msgspec.Struct):
     """The definition of an index."""
 
     is_json: bool = False
-    prefixes: tuple[bytes, ...] = (b"",)
+    prefixes: tuple[bytes, ...] = ALL_KEYS
     score: float = 1.0
     declared_stop_words: frozenset[str] | None = None
     fields: dict[bytes, Field] = {}  # by name, in order of position
@@ -114,11 +117,16 @@ def decode_definition(entry: bytes) -> Schema:
         raise CommandError("ERR the definition of the index is damaged") from None
 
 
-def parse_schema(args: Sequence[bytes]) -> Schema:
-    """Parse the arguments of FT.CREATE that follow the index name. Raises CommandError."""
+def parse_schema(args: Sequence[bytes], check_prefixes: Callable[[Sequence[bytes]], None] | None = None) -> Schema:
+    """Parse the arguments of FT.CREATE that follow the index name. Raises CommandError.
+
+    ``check_prefixes`` may refuse the prefixes before the fields are parsed.
+    """
     arguments, schema = Arguments(args), Schema()
     while arguments and not arguments.accept("SCHEMA"):
         _parse_index_option(arguments, schema)
+    if check_prefixes is not None:
+        check_prefixes(schema.prefixes)
     if not arguments:
         raise CommandError("ERR FT.CREATE needs SCHEMA and at least one field")
     while arguments:
@@ -138,7 +146,7 @@ def _parse_index_option(arguments: Arguments, schema: Schema) -> None:
                 raise CommandError(f"ERR ON must be followed by HASH or JSON, not {key_type}")
             schema.is_json = key_type == "JSON"
         case "PREFIX":
-            schema.prefixes = tuple(arguments.counted(option)) or (b"",)
+            schema.prefixes = tuple(arguments.counted(option)) or ALL_KEYS
         case "SCORE":
             schema.score = parse_number(arguments.take(option), option)
             if schema.score > 1:

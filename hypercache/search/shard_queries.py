@@ -73,7 +73,10 @@ class _LocalSearch:
         self._session = session
         self._request = request
         self._owned = owned_slots(session)
-        self.indexer: Indexer = catalog_of(session).indexer(request.index)
+        catalog = catalog_of(session)
+        if request.permitted not in (None, catalog.prefixes.get(request.index)):
+            raise no_such_index(request.index)  # it was dropped after the check, and another index may have its name
+        self.indexer: Indexer = catalog.indexer(request.index)
         self._schema = self.indexer.index.schema
         self._query: Query = parse_query(self._schema, request)
         self._projection = Projection(self._schema, request.returned)
@@ -145,8 +148,10 @@ class _LocalSearch:
 
 @share_query("ft.search-find")
 def find_matches(session: Session, arguments: list[bytes]) -> Generator[None, None, bytes]:
-    """Answer a `Request` with the count and the best matches."""
+    """Answer a `Request` with the count and the best matches, or only with the prefixes if it asks for those."""
     request = msgspec.msgpack.decode(arguments[0], type=Request)
+    if request.permitted == () and (prefixes := catalog_of(session).prefixes.get(request.index)):
+        return _reply(Answer(prefixes))
     search = _LocalSearch(session, request)
     yield from search.indexer.subscription.catch_up(request.timeout)
     return _reply((yield from _within(request.timeout, search.find())))

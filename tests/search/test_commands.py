@@ -281,17 +281,6 @@ def test_dropping_keeps_the_documents_unless_dd_is_given() -> None:
     assert (client.ask("FT.DROPINDEX", "idx", "dd"), sorted(client.ask("KEYS", "*"))) == (b"OK", [b"c", b"d"])
 
 
-def test_acl_category_and_prefixes(client: Any) -> None:
-    apply(client, [["HSET", "a:1", "t", "x"], ["HSET", "b:1", "t", "x"]])
-    assert create(client, "PREFIX 1 a: SCHEMA t TAG") == create(client, "PREFIX 2 a: b: SCHEMA t TAG", "both") == b"OK"
-    assert {b"ft.search", b"ft.create", b"ft._list"} <= set(client.ask("ACL", "CAT", "search"))
-    apply(client, [["ACL", "SETUSER", "u", "on", ">p", "%R~a:*", "~b:1", "+@search", "+del"], ["AUTH", "u", "p"]])
-    assert keys(client, "*") == "a:1"
-    for command in ("FT.SEARCH both *", "FT.INFO both", "FT.DROPINDEX both", "FT.DROPINDEX idx DD", "FT.CREATE all SCHEMA t TAG"):
-        assert str(client.ask(*command.split())).startswith("NOPERM"), command
-    assert (keys(client, "*"), client.ask("FT._LIST")) == ("a:1", [b"both", b"idx"])
-
-
 def test_transactions_and_scripts_see_their_own_writes() -> None:
     client = filled()
     apply(

@@ -55,10 +55,11 @@ def use_redis_py(client: Any) -> None:
 def use_acls(client: RawClient) -> None:
     client.ask("ACL", "SETUSER", "user", "on", ">secret", "~own:*", "+@all")
     client.ask("AUTH", "user", "secret")
-    for command in ("FT.SEARCH idx *", "FT.DROPINDEX idx DD", "FT.CREATE all SCHEMA t TAG"):
+    for command in ("FT.SEARCH idx *", "FT.SEARCH idx @no:x", "FT.INFO idx", "FT.DROPINDEX idx DD", "FT.CREATE all SCHEMA t TAG"):
         with pytest.raises(redis.exceptions.NoPermissionError):
             client.ask(*command.split())
     assert client.ask("FT.CREATE", "own", "PREFIX", 1, "own:", "SCHEMA", "t", "TAG") == b"OK"
+    assert (client.ask("FT._LIST"), client.ask("FT.SEARCH", "own", "*")) == ([b"own"], [0])
 
 
 @pytest.mark.parametrize("level", ["async", "quorum", "raft"])

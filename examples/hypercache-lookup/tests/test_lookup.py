@@ -37,6 +37,15 @@ def test_index_follows_changes(clients):
     assert in_oslo(clients[0]) == ["user:2", "user:9"]
 
 
+def test_user_needs_access_to_the_keys(hypercache_node, clients):
+    clients[0].execute_command("ACL SETUSER guest on nopass ~guest:* +@all")
+    with redis.Redis(port=hypercache_node.nodes[1].port, username="guest", password="any") as guest:
+        for command in ("FIND city Oslo", "DROP city", "CREATE name user:", "CREATE city guest:"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                guest.execute_command(f"LOOKUP.{command}")
+        assert guest.execute_command("LOOKUP.CREATE name guest:") == b"OK"
+
+
 def test_index_survives_a_failover(hypercache_node, clients):
     assert clients[0].wait(2, 5000) == 2
     os.kill(hypercache_node.nodes[0].pid, signal.SIGKILL)
