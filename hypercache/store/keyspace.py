@@ -433,8 +433,11 @@ class Keyspace:
 
         After a limit was lowered, only a limited number of keys is evicted per millisecond, so that the node stays responsive.
         Beyond that, each write evicts only as much as it adds, as in Redis, and `maintain` does the rest. Returns False if a
-        limit is exceeded and nothing can be evicted.
+        limit is exceeded and nothing can be evicted, unless other nodes will evict for the excess (`_awaits_other_primaries`).
         """
+        return self._evict_to_limits(store) or self._awaits_other_primaries(store)
+
+    def _evict_to_limits(self, store: Store) -> bool:
         if store.maxmemory:
             if store.log is not None:
                 # A Raft store evicts through its log, together with the writes that need the memory.
@@ -457,7 +460,7 @@ class Keyspace:
                     return True
                 if owner is store or not self._evict_before(store):
                     return self._fits_without_plugins(store, 0, 0)
-        return self.make_room(store) or self._fits_without_plugins(store, 0, 0)
+        return self._evict_to_limits(store) or self._fits_without_plugins(store, 0, 0)
 
     def reserve_for_replica(self, store: Store, size: int, total: int) -> bool:
         """Like `evict_for_replica`, for changes that add ``size`` bytes to the store and ``total`` bytes to all stores."""
@@ -477,8 +480,28 @@ class Keyspace:
         The primary acknowledged them before its own indexes had grown. Refusing them would leave it with the only copy.
         """
         plugin_bytes = 0 if store.policy.evicts else sum(each.plugin_bytes() for each in self.all_stores())
-        uses = ((store, size - store.plugin_bytes()), (self, total - plugin_bytes))
-        return plugin_bytes > 0 and all(not owner.maxmemory or owner.used_bytes() + more <= owner.maxmemory for owner, more in uses)
+        return plugin_bytes > 0 and self._fits(store, size - store.plugin_bytes(), total - plugin_bytes)
+
+    def _awaits_other_primaries(self, store: Store) -> bool:
+        """Return whether only plug-ins exceed the limits, in stores whose keys the primaries of other slots can evict.
+
+        The node that indexes fastest can run out of primary records. The others evict theirs when their own indexes have grown.
+        """
+        sizes = {each: each.plugin_bytes() for each in self.stores.values() if each.owned is not None and each.has_victims}
+        return any(sizes.values()) and self._fits(store, -sizes.get(store, 0), -sum(sizes.values()))
+
+    def _fits(self, store: Store, size: int, total: int) -> bool:
+        """Return whether the limits are met with ``size`` more bytes in the store and ``total`` more in all stores."""
+        uses = (store, size), (self, total)
+        return all(not owner.maxmemory or owner.used_bytes() + more <= owner.maxmemory for owner, more in uses)
+
+    def is_eviction_behind(self, store: Store) -> bool:
+        """Return whether a limit is exceeded by more than 1/16, although `maintain` can evict keys of the store."""
+        if store.log is not None or not store.has_victims:
+            return False
+        if self._fits(store, -(store.maxmemory // _OWN_SHARE), -(self.maxmemory // _OWN_SHARE)):
+            return False
+        return bool(store.table.sample(1, store.policy.volatile_only, store.owned))
 
     def fits_without_eviction(self, store: Store, size: int) -> bool:
         """Return True if ``size`` bytes of replica records fit without calling `evict_for_replica` for each."""

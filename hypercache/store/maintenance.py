@@ -190,8 +190,10 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
         if out_of_time():
             return
     store.expiry_events.maintain(store, out_of_time)
-    if store._tombstones.used_bytes and store.forgets:
-        store._tombstones.collect(max(store.floor, (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT), out_of_time)
+    if store._tombstones.used_bytes and (store.forgets or store.floor):
+        # The floor of a flush replaces the tombstones below it, also for a member that is offline.
+        aged = (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT if store.forgets else 0
+        store._tombstones.collect(max(store.floor, aged), out_of_time)
     if expires and store.soonest <= store.now_ms and store._expires_alone and not store.keeps_expired:
         _expire_cycle(store, out_of_time)
     if store._histories is not None:

@@ -424,9 +424,14 @@ class Store:
         size, count = self._plugin_bytes
         return size if self.table.count >= count else size * self.table.count // count
 
-    def report_plugin_bytes(self, size: int, *, is_current: bool) -> None:
-        """Set the memory use of the store's plug-ins. ``is_current`` means that they have processed all changes."""
-        self._plugin_bytes = size, max(self.table.count, 0 if is_current else self._plugin_bytes[1])
+    def report_plugin_bytes(self, size: int, *, is_current: bool, backlog_count: int | None = None) -> None:
+        """Set the memory use of the store's plug-ins.
+
+        ``is_current`` means that they have processed all changes. Otherwise ``size`` may include removed records: at most
+        ``backlog_count``, if that is known.
+        """
+        count, earlier = self.table.count, 0 if is_current else self._plugin_bytes[1]
+        self._plugin_bytes = size, max(count, earlier if backlog_count is None else min(earlier, count + backlog_count))
 
     def overhead_bytes(self) -> int:
         """Return the approximate memory used in addition to the records, in bytes."""

@@ -16,7 +16,7 @@ from itertools import count
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
-from hypercache.slots import slot_of
+from hypercache.slots import SLOTS, slot_of
 from hypercache.store.memory import COLLECTED_BYTES, STAMP_BYTES, bytes_cost
 
 if TYPE_CHECKING:
@@ -27,6 +27,9 @@ _ORDER_BYTES: Final = STAMP_BYTES + 64 + 8
 
 _MARK_BYTES: Final = STAMP_BYTES + 80
 """Size of a per-slot stamp and its dict entry."""
+
+_SYNCED_BYTES: Final = 8 * SLOTS
+"""Size of a list with a stamp for each slot. The slots of one comparison share one stamp object."""
 
 _EVICTED_BYTES: Final = 64
 """Size of a set entry."""
@@ -75,8 +78,8 @@ class Tombstones:
         # when to forget it in Unix milliseconds. A later deletion removes the entry at once, because its tombstone may not last.
         self.unpublished: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._near = limit - limit // _NEAR_SHARE
-        # By slot, the stamp up to which all its replicas are in sync.
-        self._synced: dict[int, int] = {}
+        # By slot, the stamp up to which all its replicas are in sync. It is empty until the first one. A dict would need 2 MB.
+        self._synced: list[int] = []
         self.by_slot: dict[int, dict[bytes, int]] = {}  # never rebound: the compiled table checks whether it is empty
         # (key, stamp) in insertion order: all of `_aged`, then `_recent`. An entry is stale if its stamp is no longer the key's. A
         # sweep moves live entries from one queue to the other and drops stale ones, so that repeatedly deleted keys neither fill
@@ -173,18 +176,20 @@ class Tombstones:
 
     def slot_in_sync(self, slot: int, stamp: int) -> None:
         """Record that all replicas of a slot are in sync up to ``stamp``."""
-        synced = self._synced.get(slot)
-        if synced is None:
-            self.used_bytes += _MARK_BYTES
-        elif stamp <= synced:
-            return
-        self._synced[slot] = stamp
+        self._mark_in_sync((slot,), stamp)
+
+    def _mark_in_sync(self, slots: Sequence[int], stamp: int) -> None:
+        synced = self._synced
+        if not synced:
+            synced += [0] * SLOTS
+            self.used_bytes += _SYNCED_BYTES
+        for slot in slots:
+            if synced[slot] < stamp:
+                synced[slot] = stamp
 
     def settle(self, slots: Sequence[int], stamp: int) -> None:
         """Do `slot_in_sync` and `collect_slot` for many slots, most of which have no tombstones."""
-        synced, before = self._synced, len(self._synced)
-        synced.update(dict.fromkeys([slot for slot in slots if synced.get(slot, -1) < stamp], stamp))
-        self.used_bytes += (len(synced) - before) * _MARK_BYTES
+        self._mark_in_sync(slots, stamp)
         for slot in filter(self.by_slot.__contains__, slots):
             self.collect_slot(slot, stamp)
 
@@ -197,16 +202,17 @@ class Tombstones:
             if self.evicted:
                 for key in stamps:
                     self._unmark_evicted(key)
-        for marks in (self._synced, self.floors):
-            if marks.pop(slot, None) is not None:
-                self.used_bytes -= _MARK_BYTES
+        if self._synced:
+            self._synced[slot] = 0
+        if self.floors.pop(slot, None) is not None:
+            self.used_bytes -= _MARK_BYTES
 
     def forget_marks_above(self, limit: int) -> None:
         """Drop the per-slot sync stamps and floors that are above ``limit``."""
-        for marks in (self._synced, self.floors):
-            for slot in [slot for slot, stamp in marks.items() if stamp > limit]:
-                del marks[slot]
-                self.used_bytes -= _MARK_BYTES
+        self._synced = [0 if stamp > limit else stamp for stamp in self._synced]
+        for slot in [slot for slot, stamp in self.floors.items() if stamp > limit]:
+            del self.floors[slot]
+            self.used_bytes -= _MARK_BYTES
 
     def clear(self) -> None:
         """Drop all state."""
@@ -241,7 +247,7 @@ class Tombstones:
 
     def _raise_floor(self, slot: int, stamp: int) -> bool:
         """Raise the slot's floor to ``stamp`` if all its replicas are in sync up to it. Returns False if they are not."""
-        if stamp > self._synced.get(slot, 0):
+        if not self._synced or stamp > self._synced[slot]:
             return False
         if not self.raises_floors:
             return True

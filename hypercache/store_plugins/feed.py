@@ -22,6 +22,7 @@ class ChangeFeed:
         self.timer = timer
         self.subscriptions: tuple[Subscription, ...] = ()
         self.tasks: deque[Callable[[], bool]] = deque()  # each call runs one step, and returns whether more follow
+        self.paused_at = 0.0  # when the host last found that scans must wait for eviction; 0 if they need not
         self._keyspace = keyspace
         self._on_work = on_work  # called when a new subscription or task needs its first step
         self._recorder: Any = None

@@ -196,18 +196,24 @@ class StorePlugins:
         return [each for each in subscriptions if each.has_work]
 
     def _deliver(self) -> None:
-        """Deliver changes for one time slice, and schedule the next one if work remains."""
+        """Deliver changes for one time slice, and schedule the next one if work remains.
+
+        Indexing is faster than eviction. So while eviction is behind, scans pause until a later `maintain`.
+        """
         self._next_step = None
         if self._is_suspended():
             return
         busy = self._collect()
+        for attached in self._stores.values():
+            feed = attached.feed
+            feed.paused_at = self._timer() if feed.subscriptions and self._keyspace.is_eviction_behind(feed.store) else 0.0
         backlog = sum(each.backlog_count for each in busy) + any(each.progress < 1 for each in busy) * _SCAN_BACKLOG_COUNT
         end = self._timer() + min(STEP_SECONDS * (1 + backlog / _KEYS_PER_STEP_COUNT), CHANGED_KEYS_STEP_MAX_SECONDS)
         while busy:
             self._turn += 1
             subscription = busy[self._turn % len(busy)]
-            subscription.step()
-            if not subscription.has_work:
+            subscription.step(may_pause=True)
+            if not subscription.has_work or subscription.is_paused:
                 busy.remove(subscription)
             if self._timer() > end:
                 break
@@ -251,4 +257,10 @@ def _account(attached: _AttachedStore) -> None:
             elif succeeded:
                 each.calls.complain("used_bytes", f"returned {size!r:.80} instead of a number of bytes")
     size = sum(each.used_bytes for each in attached.plugins.values()) + sum(each.used_bytes for each in feed.subscriptions)
-    feed.store.report_plugin_bytes(size, is_current=all(each.is_current for each in feed.subscriptions))
+    backlog = max((each.backlog_count for each in feed.subscriptions), default=0)
+    feed.store.report_plugin_bytes(
+        size,
+        is_current=all(each.is_current for each in feed.subscriptions),
+        # An observer that awaits its reset may hold any number of removed keys.
+        backlog_count=None if any(each.needs_reset for each in feed.subscriptions) else backlog,
+    )

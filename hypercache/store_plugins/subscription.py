@@ -94,7 +94,9 @@ class Subscription:
             # The longer this waits, the longer its steps get, so that writers cannot starve it.
             end = now + (0.0 if self._is_scanning else min((now - began) / 4, CHANGED_KEYS_STEP_MAX_SECONDS))
             self.collect()
-            while self.has_work and self.step() and timer() < end:
+            # In a transaction the host does not run, and neither does eviction. So an earlier pause does not count.
+            may_pause = self._feed.paused_at > began
+            while self.has_work and self.step(may_pause=may_pause) and timer() < end:
                 pass
             if self._is_cancelled:
                 raise CommandError(f"TRYAGAIN the plug-in '{self._calls.name}' no longer follows these keys")
@@ -119,6 +121,16 @@ class Subscription:
     def has_work(self) -> bool:
         """Whether `step` has something to do."""
         return not self.is_current and (not self._retry_at or self._retry_at <= self._feed.timer())
+
+    @property
+    def needs_reset(self) -> bool:
+        """Whether the observer must forget its keys before it gets more."""
+        return self._needs_reset
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the only work is a scan that should wait for eviction."""
+        return bool(self._feed.paused_at) and self._is_scanning and not (self._queue or self._steps)
 
     @property
     def backlog_count(self) -> int:
@@ -155,8 +167,11 @@ class Subscription:
         self._feed.distribute()
         self._collect_expired()
 
-    def step(self) -> bool:
-        """Reset the observer, resume it, or give it some changed and scanned keys. Returns False if it has raised an exception."""
+    def step(self, *, may_pause: bool = False) -> bool:
+        """Reset the observer, resume it, or give it some changed and scanned keys. Returns False if it has raised an exception.
+
+        With ``may_pause``, the scan does not advance while eviction is behind.
+        """
         if self._needs_reset:
             self._needs_reset = False
             self._start_scan()
@@ -166,7 +181,7 @@ class Subscription:
                 return False
         elif self._queue and not self._deliver(self._take_changed()):
             return False
-        if self._steps is None:
+        if self._steps is None and not (may_pause and self._feed.paused_at):
             if not self._scanned:
                 self._scan()
             if self._scanned and not self._deliver(self._take_batch(self._scanned, self._scanned.pop)):

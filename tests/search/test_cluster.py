@@ -10,6 +10,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.search import commands
+from hypercache.slots import SLOTS
 from tests.search.model import Model
 from tests.search.nodes import apply, check, fill, keys, pairs, simulated
 from tests.search.test_commands import VECTOR
@@ -70,6 +71,30 @@ def test_index_counts_towards_maxmemory_and_loses_evicted_keys() -> None:
     left = sorted(key.decode() for key in client.ask("KEYS", "*"))
     assert 0 < len(left) < 300
     assert keys(client, "@t:{x}", "LIMIT", 0, 1000) == " ".join(left)
+
+
+def test_index_in_a_full_cache_refuses_no_write_and_a_flush_frees_all_memory() -> None:
+    cluster = simulated(3, "memory.maxmemory=1mb", "memory.policy=lru")
+    client = cluster.client(1)
+
+    def write(first: int, count: int) -> None:
+        for start in range(first, first + count, 10):
+            tags = {number: ",".join(f"{number}-{tag}" for tag in range(20)) for number in range(start, start + 10)}
+            client.send_all(*(["HSET", f"doc:{number}", "t", text, "other", "x" * 2000] for number, text in tags.items()))
+            cluster.wait(lambda: len(client.replies) == 10)
+            assert client.replies == [2] * 10
+            client.replies.clear()
+
+    write(0, 500)
+    assert client.ask(*CREATE) == b"OK"
+    write(500, 200)
+    cluster.run(1.0)
+    keyspaces = [cluster.node(number).keyspace for number in (1, 2, 3)]
+    assert max(each.used_bytes() for each in keyspaces) <= 2**20
+    assert client.ask("FT.SEARCH", "idx", "*", "LIMIT", 0, 0) == [client.ask("DBSIZE")] != [0]
+    assert client.ask("FLUSHALL") == b"OK"
+    cluster.run(1.0)
+    assert max(each.used_bytes() for each in keyspaces) <= 8 * SLOTS
 
 
 @pytest.mark.parametrize("kind", ["sharded", *(pytest.param(each, marks=pytest.mark.slow) for each in ("unsharded", "quorum"))])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from hypercache.slots import SLOTS
@@ -59,3 +61,47 @@ def test_replica_that_evicts_nothing_accepts_records_as_long_as_they_fit_without
     # With a policy, the refusal makes the primary evict.
     store.policy, store.owned = built_in_policies()["lru"], bytes(SLOTS)
     assert not keyspace.evict_for_replica(store)
+
+
+@pytest.mark.parametrize("owner", ["keyspace", "store"])
+def test_node_without_primary_records_accepts_writes_while_only_the_index_exceeds_the_limit(owner):
+    node = filled(100)
+    keyspace, store = node.keyspace, node.session.store
+    limited = keyspace if owner == "keyspace" else store
+    store.policy, store.owned, limited.maxmemory = built_in_policies()["lru"], bytes(SLOTS), 90 * PER_KEY
+    assert keyspace.make_room(store)
+    store.policy = built_in_policies()["volatile-lru"]
+    assert not keyspace.make_room(store), "no primary can evict these keys"
+    store.policy, limited.maxmemory = built_in_policies()["lru"], store.table.used_bytes - 1
+    assert not keyspace.make_room(store)
+
+
+def scanning_a_full_cache(policy: str = "lru") -> tuple[PluginNode, Any]:
+    node = PluginNode(mirror=MirrorFactory(b""))
+    for number in range(3000):
+        node.run("SET", number, "v" * 5000)
+    node.keyspace.policy, node.keyspace.maxmemory = built_in_policies()[policy], node.keyspace.used_bytes()
+    node.state().bytes_per_key, node.tick = 2 * PER_KEY, 0.005
+    return node, node.state()
+
+
+def test_scan_waits_for_eviction_and_its_memory_counts_in_full():
+    node, mirror = scanning_a_full_cache()
+    store, search = node.session.store, mirror.subscription.catch_up(1000)
+    while mirror.subscription.progress < 1:
+        for _ in range(20):
+            next(search, None)
+            node.host.maintain()
+        assert store.table.used_bytes + mirror.used_bytes() < 1.2 * node.keyspace.maxmemory
+        node.keyspace.maintain(bool)
+    assert 500 < len(mirror.current()) == store.count < 700
+
+
+@pytest.mark.parametrize("reason", ["no policy", "no primary records", "transaction"])
+def test_scan_does_not_wait_for_evictions_that_cannot_happen(reason):
+    node, mirror = scanning_a_full_cache("none" if reason == "no policy" else "lru")
+    if reason == "no primary records":
+        node.session.store.owned = bytes(SLOTS)
+    for _ in range(200):
+        node.host.maintain()
+    assert len(mirror.current() if reason == "transaction" else mirror.values) == 3000
