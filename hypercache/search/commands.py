@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.limits import METADATA_NAME_MAX_BYTES
 from hypercache.resp.replies import OK, bulks
 from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import Shares, call, decode_reply, gather_command, has_key_access, require_key_access
@@ -70,8 +71,11 @@ _command = partial(gather_command, group="search", belongs="search")
 )
 def ft_create(session: Session, args: list[bytes]) -> Any:
     """Store the definition. Each node then builds its own index."""
+    if len(args[1]) > METADATA_NAME_MAX_BYTES:
+        raise CommandError(f"ERR the name of an index can have at most {METADATA_NAME_MAX_BYTES} bytes")
     catalog = catalog_of(session)
     require_key_access(session, catalog.prefixes.get(args[1], ()))
+    definition = encode_definition(args[2:])
     schema = parse_schema(args[2:], partial(require_key_access, session))
     if catalog.view.has_storage_tier:
         raise CommandError(STORAGE_TIER_ERROR)
@@ -79,7 +83,7 @@ def ft_create(session: Session, args: list[bytes]) -> Any:
     def store_definition(_: object = None) -> Generator[Any, Any, bytes]:
         if len(catalog.definitions) >= INDEXES_MAX_COUNT and args[1] not in catalog.definitions:
             raise CommandError(f"ERR a store can have at most {INDEXES_MAX_COUNT} indexes")
-        if not (yield catalog.view.metadata.compare_and_set(args[1], None, encode_definition(args[2:]))):
+        if not (yield catalog.view.metadata.compare_and_set(args[1], None, definition)):
             raise CommandError(_ALREADY_EXISTS)
         return OK
 

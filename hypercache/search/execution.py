@@ -95,7 +95,7 @@ def split_by_weight(query: Query, batches: Iterable[list[Document]]) -> Iterator
 
 def select_in_steps(query: Query, documents: list[Document]) -> Generator[None, None, list[Document]]:
     """Return the matches in a batch of `split_by_weight`."""
-    if len(documents) != 1 or documents[0].weight * query.cost() <= STEP_COMPARISONS_COUNT:
+    if len(documents) != 1 or not documents[0].weight or documents[0].weight * query.cost() <= STEP_COMPARISONS_COUNT:
         return query.condition.select(documents)
     is_match = yield from query.condition.test_in_steps(documents[0])
     yield

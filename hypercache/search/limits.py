@@ -7,6 +7,11 @@ FIELDS_MAX_COUNT: Final = 1024
 DIMENSIONS_MAX_COUNT: Final = 32_768
 # Applies to offset + limit, and to the k of KNN.
 RESULTS_MAX_COUNT: Final = 10_000
+# All arguments of FT.SEARCH, and those of RETURN.
+SEARCH_ARGUMENTS_MAX_COUNT: Final = 65_536
+SEARCH_ARGUMENTS_MAX_BYTES: Final = 16 * 1024 * 1024
+RETURN_MAX_BYTES: Final = 256 * 1024
+# Applies to each parameter, and to the query together with each use of a parameter other than a vector.
 QUERY_MAX_BYTES: Final = 1024 * 1024
 QUERY_NESTING_MAX_COUNT: Final = 64
 # The words, tags and conditions of one query.

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.search.arguments import decode, encode, parse_count, parse_number, quoted, to_number, unsupported
 from hypercache.search.documents import normalize_tag
-from hypercache.search.limits import QUERY_MAX_BYTES, QUERY_NESTING_MAX_COUNT, QUERY_TERMS_MAX_COUNT, RESULTS_MAX_COUNT
+from hypercache.search.limits import QUERY_NESTING_MAX_COUNT, QUERY_TERMS_MAX_COUNT, RESULTS_MAX_COUNT
 from hypercache.search.query import (
     EVERYTHING,
     Condition,
@@ -40,6 +40,7 @@ from hypercache.search.query import (
     VectorRange,
     WordPattern,
 )
+from hypercache.search.request import check_query_size
 from hypercache.search.schema import NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from hypercache.search.text import WORD_CHARACTER, fold_case, split_words, unescape
 
@@ -67,20 +68,22 @@ _INNER_WILDCARD: Final = "a wildcard (*) in the middle of a term"
 _TUNING: Final = frozenset(("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE"))
 # Each vector of a query is copied, so it counts towards the limit on terms.
 _DIMENSIONS_PER_TERM: Final = 64
+# So is a word, for each field that is searched for it.
+_CHARACTERS_PER_TERM: Final = 4096
 
 
 def parse_query(schema: Schema, request: Request) -> Query:
     """Parse the query of a request. Raises CommandError."""
-    if len(request.query) > QUERY_MAX_BYTES:
-        raise CommandError(f"ERR a query can have at most {QUERY_MAX_BYTES} bytes")
+    check_query_size(len(request.query))
     return _Parser(schema, request).parse()
 
 
 class _Scanner:
     """A position in a query. It is never at white space, which each method skips after what it consumes."""
 
-    def __init__(self, text: str, parameters: Mapping[bytes, bytes]) -> None:
-        self.text = text
+    def __init__(self, query: bytes, parameters: Mapping[bytes, bytes]) -> None:
+        self.text = text = decode(query)
+        self.size = len(query)  # with the parameters that it has consumed
         self.position = len(text) - len(text.lstrip())
         self._parameters = parameters
 
@@ -116,14 +119,17 @@ class _Scanner:
         if not self.accept(symbol):
             raise self.error(f"expected '{symbol}'")
 
-    def parameter(self) -> bytes | None:
-        """Consume ``$name`` if it is next, and return its value."""
+    def parameter(self, *, is_vector: bool = False) -> bytes | None:
+        """Consume ``$name`` if it is next, and return its value. A vector counts as terms, and any other value as bytes."""
         found = self.match(_PARAMETER)
         if found is None:
             return None
         name = encode(unescape(found[1]))
         if name not in self._parameters:
             raise CommandError(f"ERR No such parameter {quoted(name)}")
+        if not is_vector:
+            self.size += len(self._parameters[name])
+            check_query_size(self.size)
         return self._parameters[name]
 
     def value(self, expected: str) -> bytes:
@@ -141,7 +147,7 @@ class _Parser:
 
     def __init__(self, schema: Schema, request: Request) -> None:
         self._schema = schema
-        self._input = _Scanner(decode(request.query), request.parameters)
+        self._input = _Scanner(request.query, request.parameters)
         self._is_dialect_1 = request.dialect == 1
         self._stop_words = schema.stop_words if request.skips_stop_words else frozenset()
         self._text_fields = [each for each in schema.fields.values() if each.type == TEXT and "NOINDEX" not in each.flags]
@@ -246,10 +252,11 @@ class _Parser:
         """Parse what follows ``@field:``. If that is only stop words they count, or the condition would match too much."""
         if self._input.is_at("@"):
             raise self._input.error("expected a word or a phrase")
-        start, stop_words = self._input.position, self._stop_words
+        start, stop_words = (self._input.position, self._input.size, self._terms), self._stop_words
         result = self._alternatives(scope)
         if result is None:
-            self._input.position, self._stop_words = start, frozenset()
+            self._input.position, self._input.size, self._terms = start
+            self._stop_words = frozenset()
             result = self._alternatives(scope)
             self._stop_words = stop_words
         return result or Union(())
@@ -277,20 +284,26 @@ class _Parser:
             raise unsupported(next(name for operator, name in _UNSUPPORTED_OPERATORS.items() if self._input.is_at(operator)))
         if phrase := self._input.match(_PHRASE):
             if not phrase[2]:
+                self._count_terms(sum("INDEXEMPTY" not in each.flags for each in fields))
                 for field in scope or ():
                     _require_flag(field, "INDEXEMPTY", "a search for an empty value")
                 return self._phrase([each for each in fields if "INDEXEMPTY" in each.flags], [""])
-            return self._phrase(fields, split_words(phrase[2]))
+            return self._phrase(fields, self._split(phrase[2]))
         if (value := self._input.parameter()) is not None:
-            return self._words(fields, split_words(decode(value)), False, self._accept_adjacent("*"))
+            return self._words(fields, self._split(decode(value)), False, self._accept_adjacent("*"))
         if not self._is_at_words():
             if self._input.accept("*"):
                 return EVERYTHING
             raise self._input.error("expected a word, a phrase or a condition")
         operands = [self._word(fields)]
         while self._is_dialect_1 and self._is_at_words():
+            self._count_terms(1)
             operands.append(self._word(fields))
         return _combine(Intersection, operands)
+
+    def _split(self, text: str) -> list[str]:
+        """Return the words of a text, but only as many as it takes to exceed the limit."""
+        return split_words(text, QUERY_TERMS_MAX_COUNT - self._terms + 2)
 
     def _accept_adjacent(self, symbol: str) -> bool:
         return not self._input.text[self._input.position - 1].isspace() and self._input.accept(symbol)
@@ -299,11 +312,11 @@ class _Parser:
         found = self._input.require(_WORDS, "a word")
         if found[3] and _NAME.match(self._input.text, found.end()):
             raise unsupported(_INNER_WILDCARD)
-        return self._words(fields, split_words(found[2]), bool(found[1]), bool(found[3]))
+        return self._words(fields, self._split(found[2]), bool(found[1]), bool(found[3]))
 
     def _words(self, fields: Sequence[Field], words: list[str], open_start: bool, open_end: bool) -> Condition | None:
         """Return the condition that all words occur. The asterisks belong to the first and the last word."""
-        self._count_terms(len(words) * max(len(fields), 1) - 1 if words else 0)
+        self._count_terms(_terms_of(words, fields) - 1 if words else 0)
         operands: list[Condition] = []
         for number, word in enumerate(words):
             ends = open_start and number == 0, open_end and number == len(words) - 1
@@ -314,7 +327,7 @@ class _Parser:
         return _combine(Intersection, operands) if words else Union(())
 
     def _phrase(self, fields: Sequence[Field], words: list[str]) -> Condition:
-        self._count_terms(len(words) * len(fields))
+        self._count_terms(_terms_of(words, fields))
         return _any_of([Phrase(each.position, tuple(words)) for each in fields if words])
 
     # Tags
@@ -412,7 +425,7 @@ class _Parser:
         from hypercache.search.vectors import Target
 
         assert field.vector is not None
-        blob = self._input.parameter()
+        blob = self._input.parameter(is_vector=True)
         if blob is None:
             raise self._input.error("expected a parameter with the vector, such as $vector")
         self._count_terms(field.vector.dimensions // _DIMENSIONS_PER_TERM)
@@ -449,6 +462,10 @@ class _Parser:
         if name in self._schema.fields or name in self._distances:
             raise CommandError(f"ERR the name {quoted(name)} of the distance is already in use")
         self._distances[name] = distance
+
+
+def _terms_of(words: list[str], fields: Sequence[Field]) -> int:
+    return (len(words) + sum(map(len, words)) // _CHARACTERS_PER_TERM) * max(len(fields), 1)
 
 
 def _combine(operator: type[Intersection | Union], operands: Iterable[Condition | None]) -> Condition | None:

@@ -8,7 +8,15 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.search.arguments import Arguments, unsupported
-from hypercache.search.limits import FIELDS_MAX_COUNT, QUERY_TIMEOUT_SECONDS, RESULTS_MAX_COUNT
+from hypercache.search.limits import (
+    FIELDS_MAX_COUNT,
+    QUERY_MAX_BYTES,
+    QUERY_TIMEOUT_SECONDS,
+    RESULTS_MAX_COUNT,
+    RETURN_MAX_BYTES,
+    SEARCH_ARGUMENTS_MAX_BYTES,
+    SEARCH_ARGUMENTS_MAX_COUNT,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -41,12 +49,25 @@ class Request(msgspec.Struct):
 
 def parse_request(args: Sequence[bytes], resp: int) -> Request:
     """Parse the arguments after the command name. Raises CommandError."""
+    check_query_size(len(args[1]))
+    if len(args) > SEARCH_ARGUMENTS_MAX_COUNT:
+        raise CommandError(f"ERR FT.SEARCH can have at most {SEARCH_ARGUMENTS_MAX_COUNT} arguments")
+    if sum(map(len, args)) > SEARCH_ARGUMENTS_MAX_BYTES:
+        raise CommandError(f"ERR the arguments of FT.SEARCH can have at most {SEARCH_ARGUMENTS_MAX_BYTES} bytes")
     request, arguments = Request(args[0], args[1], resp), Arguments(args[2:])
     while arguments:
         _parse_option(arguments, request)
     if request.returned == {}:
         request.has_content = False
+    elif request.returned and sum(map(len, {*request.returned, *request.returned.values()})) > RETURN_MAX_BYTES:
+        raise CommandError(f"ERR RETURN can have at most {RETURN_MAX_BYTES} bytes")
     return request
+
+
+def check_query_size(size: int) -> None:
+    """Raise CommandError if a query of ``size`` bytes is too large."""
+    if size > QUERY_MAX_BYTES:
+        raise CommandError(f"ERR a query can have at most {QUERY_MAX_BYTES} bytes, including the values of its parameters")
 
 
 def _parse_option(arguments: Arguments, request: Request) -> None:
@@ -70,6 +91,8 @@ def _parse_option(arguments: Arguments, request: Request) -> None:
             pairs = arguments.counted(option)
             if len(pairs) % 2:
                 raise CommandError("ERR PARAMS needs pairs of a name and a value")
+            if max(map(len, pairs), default=0) > QUERY_MAX_BYTES:
+                raise CommandError(f"ERR a parameter can have at most {QUERY_MAX_BYTES} bytes")
             request.parameters.update(zip(pairs[::2], pairs[1::2], strict=True))
         case "DIALECT":
             request.dialect = arguments.count(option)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -35,9 +36,12 @@ def fold_case(text: str) -> str:
     return text.lower().replace("ς", "σ")
 
 
-def split_words(text: str) -> list[str]:
-    """Return the lower-case words of ``text``."""
-    words = _WORD.findall(fold_case(text))
+def split_words(text: str, limit: int | None = None) -> list[str]:
+    """Return the lower-case words of ``text``, or only the first ``limit``."""
+    if limit is None or len(text) <= limit:
+        words = _WORD.findall(fold_case(text))
+    else:
+        words = [each[0] for each in islice(_WORD.finditer(fold_case(text)), limit)]
     return [unescape(word) for word in words] if "\\" in text else words
 
 

@@ -73,7 +73,7 @@ def test_index_counts_towards_maxmemory_and_loses_evicted_keys() -> None:
     assert keys(client, "@t:{x}", "LIMIT", 0, 1000) == " ".join(left)
 
 
-def test_index_in_a_full_cache_refuses_no_write_and_a_flush_frees_all_memory() -> None:
+def test_index_in_a_full_cache_refuses_no_write_and_a_flush_frees_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = simulated(3, "memory.maxmemory=1mb", "memory.policy=lru")
     client = cluster.client(1)
 
@@ -86,8 +86,13 @@ def test_index_in_a_full_cache_refuses_no_write_and_a_flush_frees_all_memory() -
             client.replies.clear()
 
     write(0, 500)
-    assert client.ask(*CREATE) == b"OK"
-    write(500, 200)
+    with monkeypatch.context() as patch:
+        for slower in (2, 3):
+            patch.setattr(cluster.node(slower).server.local.store_plugins, "_is_suspended", lambda: True)
+        assert client.ask(*CREATE) == b"OK"
+        cluster.run(0.2)
+        write(500, 50)
+    write(550, 150)
     cluster.run(1.0)
     keyspaces = [cluster.node(number).keyspace for number in (1, 2, 3)]
     assert max(each.used_bytes() for each in keyspaces) <= 2**20
