@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from hypercache.changes.stamps import hlc_of, origin_of
 from hypercache.changes.version_vectors import Version, decide
+from hypercache.errors import MalformedMessageError
 from hypercache.limits import DISPLACED_MAX_BYTES, KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
 from hypercache.slots import slot_of
-from hypercache.values import Encoded, encoded
+from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.tags import Tagged, pack_tags, split_tags, unpack_tags
 
 if TYPE_CHECKING:
@@ -215,6 +216,13 @@ def received_vector(stamp: int, vector: Mapping[int, int] | None) -> Mapping[int
     return vector
 
 
+def _is_encoded_value(value: bytes) -> bool:
+    try:
+        return type(value) is Encoded and bool(decoded(value))
+    except MalformedMessageError:
+        return False
+
+
 def _validate(merged: Any) -> str:
     """Describe why a resolver's result is invalid. Returns an empty string if it is valid."""
     if not isinstance(merged, Version):
@@ -222,6 +230,8 @@ def _validate(merged: Any) -> str:
     value, deadline = merged.value, merged.deadline
     if value is not None and (not isinstance(value, bytes) or len(value) > VALUE_MAX_BYTES):
         return f"its value must be None or at most {VALUE_MAX_BYTES} bytes"
+    if value is not None and type(value) is not bytes and not _is_encoded_value(value):
+        return "its value must be plain bytes or a valid Encoded"
     if not isinstance(deadline, int) or not 0 <= deadline < 1 << 63:
         return "its deadline must be Unix milliseconds, or 0"
     return ""

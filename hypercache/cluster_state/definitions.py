@@ -109,6 +109,11 @@ def _with_store(state: ControlState, store: StoreDefinition) -> Effect:
     return Effect(msgspec.structs.replace(state, stores={**state.stores, store.name: store}))
 
 
+def is_store_name(name: str) -> bool:
+    """Return True if a store can have this name."""
+    return _NAME.fullmatch(name) is not None
+
+
 def is_resolver_name(name: str) -> bool:
     """Return True if a conflict resolver may have this name, which appears in the log and in commands."""
     return _RESOLVER.fullmatch(name) is not None

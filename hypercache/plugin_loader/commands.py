@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +10,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.plugin_loader.async_commands import AsyncCommand
+from hypercache.plugin_loader.command_store import CommandStore
 from hypercache.plugin_loader.generators import contained_walk, internal_error
 from hypercache.plugin_loader.replies import FAILURES, TYPE_BYTES, ReplyCheck, describe
 from hypercache.plugin_loader.stores import RestrictedStore, level_of
@@ -21,7 +21,7 @@ from hypercache.resp.replies import Pieces, error
 from hypercache.resp.table import Shares
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Container, Mapping, Sequence
     from typing import Any
 
     from hypercache.resp.session import Session
@@ -127,47 +127,46 @@ def _first_shares(command: Command, function: Callable[..., Any], session: Sessi
     raise CommandError(f"ERR the shares of plug-in command '{command.name}' returned a reply instead of a query")
 
 
-def _restricted(command: Command, store: Any, args: list[bytes]) -> Any:
-    """Return the store in which a command runs. It refuses the writes for which the reply would not wait."""
+def _restriction(command: Command, store: Any, args: list[bytes]) -> tuple[Container[bytes] | None, str]:
+    """Return the keys that a command may write (None for all), and the error for others: the reply would not wait for them."""
+    if store.level == ASYNC and store.log is None and store.guard is None:
+        return None, ""
     level = level_of(store)
     if "write" not in command.flags:
-        return RestrictedStore(store, (), f"ERR plug-in command '{command.name}' cannot write here: it lacks the flag write")
+        return (), f"ERR plug-in command '{command.name}' cannot write here: it lacks the flag write"
     if level == ASYNC or isinstance(store, EffectRecorder):
-        return store
+        return None, ""
     if level == QUORUM:
         refusal = f"ERR plug-in command '{command.name}' cannot write an undeclared key in a store of level quorum"
-        return RestrictedStore(store, {args[i] for i in key_positions(command, args) if i < len(args)}, refusal)
-    return RestrictedStore(store, (), f"ERR plug-in command '{command.name}' cannot write to a store of level raft")
+        return {args[i] for i in key_positions(command, args) if i < len(args)}, refusal
+    return (), f"ERR plug-in command '{command.name}' cannot write to a store of level raft"
 
 
 def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], Any]]) -> Callable[[Session, list[bytes]], Any]:
     function: Callable[[Session, list[bytes]], object] = command.function
-    check = ReplyCheck(command.name)
+    check, writes = ReplyCheck(command.name), "write" in command.flags
 
-    def call(session: Session, args: list[bytes]) -> object:
-        store = view = session.store
+    def run(session: Session, args: list[bytes]) -> object:
+        store, has_only_read = session.store, False
+        view: Any = None
         try:
             for inspect_request in inspectors:
                 inspect_request(args)
-            if not _accepts_any_write(store):
-                session.store = view = _restricted(command, store, args)
-            return function(session, args)
+            writable, refusal = _restriction(command, store, args)
+            view = CommandStore(store, writable, refusal, session.server)
+            session.store = view
+            reply = function(session, args)
+            has_only_read = not writes
+        except CommandError:
+            raise
         except FAILURES as failure:
-            if "write" in command.flags:
-                # The command may have modified a value without storing it.
-                with suppress(*FAILURES):
-                    for i in key_positions(command, args):
-                        store.revert(args[i])
-            if isinstance(failure, CommandError):
-                raise
             session.later = None
             raise internal_error(command.name, session, failure) from None
         finally:
             if session.store is view:
                 session.store = store
-
-    def run(session: Session, args: list[bytes]) -> object:
-        reply = call(session, args)
+            if view is not None:
+                view.end(has_only_read)
         # The common case, without the cost of `check`.
         if type(reply) is bytes and reply.endswith(b"\r\n") and reply[0] in TYPE_BYTES:
             return reply
@@ -192,8 +191,9 @@ def _checked_steps(command: Command, steps: Callable[[Session, list[bytes]], Wal
     def walk(session: Session, args: list[bytes]) -> Walk:
         store = session.store
         # The reply to a write without keys waits for all keys.
-        is_free = ("write" in command.flags and not command.has_keys) or _accepts_any_write(store)
-        view = store if is_free else _restricted(command, store, args)
+        is_free = "write" in command.flags and not command.has_keys
+        writable, refusal = (None, "") if is_free else _restriction(command, store, args)
+        view: Any = RestrictedStore(store, writable, refusal, session.server)
 
         def step(resume: Callable[[], Any]) -> Any:
             session.store = view
@@ -205,7 +205,3 @@ def _checked_steps(command: Command, steps: Callable[[Session, list[bytes]], Wal
         return check((yield from contained_walk(command.name, session, partial(steps, session, args), step)))
 
     return walk
-
-
-def _accepts_any_write(store: Any) -> bool:
-    return store.level == ASYNC and store.log is None and store.guard is None

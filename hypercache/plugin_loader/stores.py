@@ -1,18 +1,32 @@
-"""Refuses the writes of plug-ins that a store would acknowledge without replicating them."""
+"""The views of stores that plug-ins get. They allow only the changes that a store replicates and logs."""
 
 from __future__ import annotations
 
-from functools import partial
+from operator import attrgetter
+from operator import index as as_integer
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.cluster_state.definitions import is_store_name
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, RAFT
-from hypercache.values import type_of
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, RAFT_BLOB_MAX_BYTES, VALUE_MAX_BYTES
+from hypercache.plugin_loader.arguments import check_size, checked_collection, checked_deadline, checked_key, invalid
+from hypercache.resp.blobs import PATCH
+from hypercache.resp.lua.optimistic_run import OVERLAYS
+from hypercache.store import Store
+from hypercache.values import Opaque, type_of
+from hypercache.values.blobs import Blob
+from hypercache.values.registry import is_built_in
+from hypercache.values.tags import Tagged
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Sequence
 
-_KEY_WRITES: Final = frozenset(("delete", "load", "patch", "put", "replace", "set_deadline", "set_tags", "supersede"))
+    from hypercache.resp.context import ServerContext
+
+_KEY_WRITES: Final = frozenset(("load", "patch", "set_tags", "supersede"))
+"""The methods that write a key and are not in the public API. Built-in commands use them, and a plug-in may call those."""
+
 _STORE_WRITES: Final = frozenset(("become", "discard_all", "drop_slot", "exchange", "flush"))
 
 
@@ -22,19 +36,32 @@ def level_of(store: Any) -> str:
 
 
 class RestrictedStore:
-    """A view of a store in which only some keys can be written. Any other write raises CommandError with ``refusal``."""
+    """A view of a store that checks all arguments. It shares no value with the plug-in, which may therefore keep them.
 
-    def __init__(self, store: Any, writable: Container[bytes], refusal: str) -> None:
-        self._store = store
-        self._writable = writable
-        self._refusal = refusal
+    Args:
+        store: the store.
+        writable: the keys that can be written; None for all.
+        refusal: the text of the CommandError that any other write raises.
+        server: has the size limit and the cluster's features; None in a message handler.
+    """
 
-    def __getattr__(self, name: str) -> Any:
-        if name in _KEY_WRITES:
-            return partial(self._write, name)
-        if name in _STORE_WRITES:
-            raise CommandError(self._refusal)
-        return getattr(self._store, name)
+    __slots__ = ("_refusal", "_server", "_store", "_writable")
+
+    def __init__(self, store: Any, writable: Container[bytes] | None, refusal: str, server: ServerContext | None = None) -> None:
+        self._store, self._writable, self._refusal, self._server = store, writable, refusal, server
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """The store's class, for ``isinstance``."""
+        kind: type = self._store.__class__
+        return kind
+
+    def __eq__(self, other: object) -> bool:
+        # A plug-in may keep its state in a dict by store.
+        return bool(other == self._store)
+
+    def __hash__(self) -> int:
+        return hash(self._store)
 
     def __len__(self) -> int:
         return len(self._store)
@@ -49,20 +76,145 @@ class RestrictedStore:
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
         """Report a keyspace event."""
-        self._store.events.happened(self._store if store is self else store, family, event, key)
+        self._store.events.happened(self._store if store is self else store, family, event, checked_key(key))
+
+    # Reading
+
+    def get(self, key: bytes) -> Any:
+        """Like `Store.get`."""
+        value = self._store.get(key if type(key) is bytes else (key := checked_key(key)))
+        return value if value is None or type(value) is bytes else self._lend(key, value, False)
+
+    def peek(self, key: bytes) -> Any:
+        """Like `Store.peek`."""
+        value = self._store.peek(key if type(key) is bytes else (key := checked_key(key)))
+        return value if value is None or type(value) is bytes else self._lend(key, value, False)
 
     def own(self, key: bytes) -> Any:
-        """Like `Store.own`. The value of a key that cannot be written is a copy."""
-        if key in self._writable:
-            return self._store.own(key)
-        value = self._store.get(key)
-        return None if value is None else type_of(value).copy(value)
+        """Like `Store.own`."""
+        value = self._store.get(key if type(key) is bytes else (key := checked_key(key)))
+        return value if value is None or type(value) is bytes else self._lend(key, value, True)
 
-    def _write(self, method: str, key: bytes, *more: Any, **named: Any) -> Any:
-        if key not in self._writable:
-            self._store.revert(key)
+    def stored(self, key: bytes) -> Any:
+        """Like `Store.stored`. The result must not be modified."""
+        return self._store.stored(key if type(key) is bytes else checked_key(key))
+
+    def current(self, key: bytes, value: Any, *, modifies: bool = False) -> Any:
+        """Like `Store.current`. It removes the expired parts from the stored value, not from the plug-in's."""
+        if not self._has_expired_parts(value):
+            return value
+        self._store.revert(key := checked_key(key))
+        if (value := self._store.peek(key)) is None or (left := self._store.current(key, value, modifies=modifies)) is None:
+            return None
+        # The parts remain stored on a replica, and in import mode.
+        value = self._store.peek(key)
+        return left if self._has_expired_parts(value) else self._lend(key, value, modifies)
+
+    def deadline(self, key: bytes) -> int | None:
+        """Like `Store.deadline`."""
+        deadline: int | None = self._store.deadline(checked_key(key))
+        return deadline
+
+    def _lend(self, key: bytes, value: Any, modifies: bool) -> Any:
+        """Return what the plug-in gets for a stored value that is not a string."""
+        kind = type_of(value)
+        overlay = OVERLAYS.get(kind.values)
+        # The fields of an overlay do not expire.
+        if overlay is not None and kind.measure(value) >= DELTA_VALUE_MIN_BYTES and not self._has_expired_parts(value):
+            return overlay(value)
+        return kind.copy(value)
+
+    def _has_expired_parts(self, value: Any) -> bool:
+        parts = type_of(value).parts
+        return parts is not None and parts.soonest(value) <= self._store.expiry_ms
+
+    # Writing
+
+    def put(self, key: bytes, value: Any, deadline: int = 0, **more: bool) -> None:
+        """Like `Store.put`."""
+        key, deadline = self._writable_key(key), checked_deadline(deadline)
+        self._store.put(key, self._to_store(key, value), deadline, **more)
+
+    def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
+        """Like `Store.replace`. A plug-in's ``by`` is ignored: if it were wrong, the replicas would get another value."""
+        if self._writable is not None or type(key) is not bytes or len(key) > VALUE_MAX_BYTES:
+            key = self._writable_key(key)
+        if type(value) is Blob:
+            self._store.replace(key, self._blob_to_store(key, value), by if type(by) is tuple and by and by[0] is PATCH else None)
+        else:
+            self._replace_object(key, value)
+
+    def delete(self, key: bytes) -> bool:
+        """Like `Store.delete`."""
+        return bool(self._store.delete(self._writable_key(key)))
+
+    def set_deadline(self, key: bytes, deadline: int) -> bool:
+        """Like `Store.set_deadline`."""
+        return bool(self._store.set_deadline(self._writable_key(key), checked_deadline(deadline, may_be_negative=True)))
+
+    def _replace_object(self, key: bytes, value: Any) -> None:
+        self._store.replace(key, self._to_store(key, value))
+
+    def _writable_key(self, key: bytes) -> bytes:
+        key = checked_key(key)
+        self._check_size("a key", len(key))
+        if self._writable is not None and key not in self._writable:
             raise CommandError(self._refusal)
-        return getattr(self._store, method)(key, *more, **named)
+        return key
+
+    def _check_size(self, what: str, size: int) -> None:
+        if size > VALUE_MAX_BYTES:
+            check_size(what, size, max(VALUE_MAX_BYTES, 0 if self._server is None else self._server.value_max_bytes))
+
+    def _require(self, feature: str) -> None:
+        if self._server is not None and (line := self._server.unsupported.get(feature)):
+            raise CommandError(line)
+
+    def _to_store(self, key: bytes, value: Any) -> Any:
+        """Check a value, and return it in a form that the plug-in cannot change unnoticed."""
+        if type(value) is bytes:
+            self._check_size("a string", len(value))
+            return value
+        if type(value) is Blob:
+            return self._blob_to_store(key, value)
+        if type(value) is Tagged:
+            return Tagged(self._to_store(key, value.value), value.tags)
+        self._require("TYPES")
+        if type(value) is Opaque:
+            return type_of(value).copy(value)
+        # The store serializes a plug-in's type, and refuses an unknown one.
+        return checked_collection(value) if is_built_in(value) else value
+
+    def _blob_to_store(self, key: bytes, blob: Blob) -> Blob:
+        self._check_blob(blob)
+        blob.rewrite_all()
+        return blob.copy()
+
+    def _check_blob(self, blob: Blob) -> None:
+        if not (size := len(blob)):
+            raise invalid("an empty blob; delete the key instead")
+        self._require("BLOBS")
+        if size > blob.stored_size and self._store.log is not None:
+            check_size("a blob", size, RAFT_BLOB_MAX_BYTES)
+
+
+def _forwarded(name: str) -> property:
+    """Return the property of a view for an attribute of its store."""
+
+    def key_write(view: Any) -> Any:
+        return lambda key, *more, **named: getattr(view._store, name)(view._writable_key(key), *more, **named)
+
+    def store_write(view: Any) -> Any:
+        if view._writable is not None:
+            raise CommandError(view._refusal)
+        return getattr(view._store, name)
+
+    return property(key_write if name in _KEY_WRITES else store_write if name in _STORE_WRITES else attrgetter(f"_store.{name}"))
+
+
+# With `__getattr__` instead, each access to the view's own attributes would be slower, and JSON.SET by a third.
+for _name in set(dir(Store)) - set(dir(RestrictedStore)):
+    setattr(RestrictedStore, _name, _forwarded(_name))
 
 
 class RestrictedKeyspace:
@@ -77,10 +229,12 @@ class RestrictedKeyspace:
 
     def by_index(self, index: int) -> Any:
         """Like `Keyspace.by_index`."""
-        return self._restricted(self._keyspace.by_index(index))
+        return self._restricted(self._keyspace.by_index(as_integer(index)))
 
     def by_name(self, name: str, **options: Any) -> Any:
-        """Like `Keyspace.by_name`."""
+        """Like `Keyspace.by_name`. Raises ValueError instead of creating a store whose name is invalid."""
+        if options.get("create") and self._keyspace.by_name(name) is None and not is_store_name(name):
+            raise ValueError(f"{name!r} is not a valid store name")
         return self._restricted(self._keyspace.by_name(name, **options))
 
     def named(self, name: str) -> Any:
@@ -88,8 +242,7 @@ class RestrictedKeyspace:
         return self._restricted(self._keyspace.named(name))
 
     def _restricted(self, store: Any) -> Any:
-        if store is None or level_of(store) == ASYNC:
-            return store
-        return RestrictedStore(
-            store, (), f"ERR a handler of the plug-in '{self._plugin}' cannot write to a store of level {level_of(store)}"
-        )
+        if store is None:
+            return None
+        refusal = f"ERR a handler of the plug-in '{self._plugin}' cannot write to a store of level {level_of(store)}"
+        return RestrictedStore(store, None if level_of(store) == ASYNC else (), refusal)

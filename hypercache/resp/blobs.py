@@ -9,7 +9,7 @@ from hypercache.limits import RAFT_BLOB_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.commands.types.strings import WRONG_TYPE
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
-from hypercache.resp.typed import changed, look_up, own
+from hypercache.resp.typed import changed
 from hypercache.values.blobs import Blob, patched
 
 if TYPE_CHECKING:
@@ -22,10 +22,10 @@ PATCH: Final = b"hypercache.patch"
 
 def look_up_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
     """Return a blob for reading, or None if the key is missing. Raises CommandError if the key has another type."""
-    blob = look_up(session, key, Blob)
-    if blob is not None and blob.type_name != type_name:
-        raise CommandError(WRONG_TYPE)
-    return blob
+    blob: object = session.store.peek(key) if session.no_touch else session.store.get(key)
+    if blob is None or (type(blob) is Blob and blob.type_name == type_name):
+        return blob
+    raise CommandError(WRONG_TYPE)
 
 
 def own_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
@@ -36,22 +36,35 @@ def own_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
     """
     if session.server.unsupported:
         _require_support(session)
-    blob = own(session, key, Blob)
-    if blob is not None and blob.type_name != type_name:
-        raise CommandError(WRONG_TYPE)
-    return blob
+    blob: object = session.store.own(key)
+    if blob is None or (type(blob) is Blob and blob.type_name == type_name):
+        return blob
+    raise CommandError(WRONG_TYPE)
 
 
 def blob_changed(session: Session, key: bytes, blob: Blob, event: str = "") -> None:
     """Store a new or modified blob and keep the key's TTL. ``event`` is a keyspace event of class ``d``; empty for none."""
+    if type(blob) is not Blob:
+        raise CommandError(f"ERR a plug-in passed a value of the class {type(blob).__name__} instead of a Blob")
     if session.server.unsupported:
         _require_support(session)
-    if blob.skip_complete_patch():
-        changed(session, key, blob, "d", event, None)
-        return
-    has_base = blob.is_new or session.store.peek(key) is blob  # type: ignore[comparison-overlap]
-    patch = blob.take_patch(with_splices="SPLICES" not in session.server.unsupported)
-    changed(session, key, blob, "d", event, (PATCH, key, blob.type_name.encode(), patch) if has_base else None)
+    by = None
+    try:
+        if not blob.skip_complete_patch():
+            stored: object = session.store.stored(key)
+            # A replica applies the delta of a string only to a string.
+            has_base = stored is blob or (blob.is_new and type(stored) is not bytes)
+            patch = blob.take_patch(with_splices="SPLICES" not in session.server.unsupported)
+            by = (PATCH, key, blob.type_name.encode(), patch) if has_base else None
+        if blob and type(event) is str and session.store.events is None:
+            # What `changed` does in the common case, without its checks.
+            session.store.replace(key, blob, by)
+        else:
+            changed(session, key, blob, "d", event, by)
+    except Exception:
+        # The plug-in may try again.
+        blob.rewrite_all()
+        raise
 
 
 def memory_refusal(session: Session, size: int, size_before: int = 0) -> str:

@@ -14,6 +14,8 @@ _MULTIPLIER: Final = 0xC6A4A7935BD1E995
 
 def python_murmur64(data: bytes, seed: int, /) -> int:
     """Return the hash of ``data`` for an unsigned 64-bit seed. It is the same on every platform and in every release."""
+    if not 0 <= seed <= _MASK:
+        raise OverflowError("the seed must be an unsigned 64-bit integer")
     aligned = len(data) & ~7
     state = seed ^ len(data) * _MULTIPLIER & _MASK
     for pos in range(0, aligned, 8):

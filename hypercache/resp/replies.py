@@ -27,8 +27,8 @@ class Pieces(list[bytes]):
 
 
 def simple(text: bytes) -> bytes:
-    """Encode a simple string. ``text`` must not contain a line break."""
-    return b"+%b\r\n" % text
+    """Encode a simple string. Line breaks in ``text`` become spaces, because they would end the reply."""
+    return b"+%b\r\n" % (b"%b" % text).replace(b"\r", b" ").replace(b"\n", b" ")
 
 
 def error(line: str) -> bytes:

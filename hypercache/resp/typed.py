@@ -89,8 +89,10 @@ def changed(session: Session, key: bytes, value: Any, family: str, event: str, b
         family: the event's class letter, as in ``notify-keyspace-events``.
         event: the keyspace event; empty for none.
         by: a deterministic command that turns the old value into this one on any node (`Store.replace`). It must not depend on the
-            clock or on random numbers. A plug-in's command is ignored, because replicas and recovery run only built-in ones.
+            clock or on random numbers. It is ignored if a plug-in passes it (`hypercache.plugin_loader.command_store`).
     """
+    if type(family) is not str or type(event) is not str:
+        family, event = _event_text(family), _event_text(event)
     if value:
         if session.server.unsupported and type(value) is not bytes:
             _require_types(session)
@@ -100,5 +102,13 @@ def changed(session: Session, key: bytes, value: Any, family: str, event: str, b
             notify(session, family, event, key)
     else:
         session.store.delete(key)
-        notify(session, family, event, key)
+        if event:
+            notify(session, family, event, key)
         notify(session, "g", "del", key)
+
+
+def _event_text(given: object) -> str:
+    """Return a plug-in's event or event class as a string. Raises CommandError if it cannot stand for one."""
+    if not isinstance(given, str | bytes | None):
+        raise CommandError(f"ERR a plug-in passed an event of the class {type(given).__name__} instead of str")
+    return given.decode(errors="replace") if isinstance(given, bytes) else given or ""

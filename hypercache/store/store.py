@@ -37,6 +37,7 @@ from hypercache.store.replica import Record
 from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import measured
+from hypercache.values.blobs import Blob
 from hypercache.values.overlays import StringOverlay
 from hypercache.values.registry import Opaque, encoded_for_digest, is_built_in, stored_form
 from hypercache.values.tags import Tagged, without_tags
@@ -675,7 +676,7 @@ class Store:
         Raises CommandError, and leaves the key as it was, if a plug-in's value cannot be serialized.
         """
         table = self.table
-        if type(value) is not bytes:
+        if type(value) is not bytes and type(value) is not Blob:
             value = self._stored_form(key, value)
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
@@ -688,8 +689,10 @@ class Store:
             table.dirty[key] = 0
         if new and self._events is not None:
             self._events.happened(self, "n", "new", key)
-        if type(value) is not bytes and type(value := without_tags(value)) is not bytes:
-            field_expiry.watch_fields(self, key, value)
+        if type(value) is not bytes and (type(value) is Blob or type(value := without_tags(value)) is not bytes):
+            # Skipping the calls that do nothing for a blob saves about 10 % of a JSON.SET.
+            if type(value) is not Blob or self._due is not None:
+                field_expiry.watch_fields(self, key, value)
             if self.awaited is not None:
                 self.awaited.changed(self, key)
 

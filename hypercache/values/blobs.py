@@ -1,7 +1,8 @@
 """Blobs: named, editable byte arrays, in which plug-ins keep large values of their own types.
 
 A blob records which ranges were written, so a change is replicated and logged as a *patch* of those bytes. A node needs no plug-in
-to store a blob or to apply a patch. The bytes are held in immutable pages, which copies share.
+to store a blob or to apply a patch. The bytes are held in immutable pages, which copies share. A stored blob keeps the
+pages that it replaces until the change is committed, so that it can be rolled back.
 
 The encoding is a u8 length, the type name, and the bytes. A patch is a u32 count of leading bytes that it keeps, the new u32 size,
 and then any number of ranges, each with a u32 offset, a u32 length and the bytes. Integers are big-endian.
@@ -14,9 +15,11 @@ from __future__ import annotations
 
 import re
 import struct
+from operator import attrgetter, index
 from typing import Final
 
 from hypercache.errors import MalformedMessageError
+from hypercache.limits import VALUE_MAX_BYTES
 from hypercache.values.registry import BUILT_IN_CODE_MAX, ValueType, register
 
 _PAGE_BITS: Final = 12
@@ -34,21 +37,28 @@ _TYPE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 class Blob:
     """A byte array of ``size`` zeros. ``type_name`` is the reply to TYPE: 1 to 64 letters, digits and any of ``_.-``.
 
-    Access outside of the array raises IndexError.
+    Access outside of the array raises IndexError, an argument of the wrong type TypeError, and a size above 512 MiB ValueError.
+    The blob is then unchanged.
     """
 
-    __slots__ = ("_kept", "_pages", "_size", "_splices", "_written", "type_name")
+    __slots__ = ("_kept", "_pages", "_replaced", "_size", "_splices", "_type_name", "_written", "is_committed", "stored_size")
+
+    type_name: str = property(attrgetter("_type_name"), doc="The reply to TYPE.")  # type: ignore[assignment]
 
     def __init__(self, type_name: str, size: int = 0) -> None:
         if not _TYPE_NAME.fullmatch(type_name):
             raise ValueError(f"{type_name[:80]!r} is not a valid type name")
-        self.type_name: Final = type_name
+        self._type_name = type_name
         self._pages: list[bytes] = []  # all are full, except for the last
         self._size = 0
         # Since the last patch: the splices; and after those, the smallest size and the length of each written range by its offset.
         self._splices: tuple[tuple[int, int, bytes], ...] = ()
         self._kept = 0
         self._written: dict[int, int] = {}
+        # At the last commit: the size, or 0 if there was none; and the pages that were replaced since, by number.
+        self.stored_size = 0
+        self._replaced: dict[int, bytes] | None = None
+        self.is_committed = False  # whether it is unchanged since then
         if size:
             self.resize(size)
 
@@ -76,25 +86,34 @@ class Blob:
 
     def write(self, offset: int, data: bytes) -> None:
         """Overwrite a range of bytes."""
-        if not 0 <= offset <= self._size - len(data):
+        if type(offset) is not int or type(data) is not bytes:
+            offset, data = index(offset), bytes(memoryview(data))
+        length = len(data)
+        if not 0 <= offset <= self._size - length:
             raise IndexError("the range is outside of the blob")
-        if len(data) > self._written.get(offset, 0):
-            self._written[offset] = len(data)
-        pages, done = self._pages, 0
-        while done < len(data):
-            number, start = divmod(offset + done, _PAGE_BYTES)
+        if length > self._written.get(offset, 0):
+            self._written[offset] = length
+        if self.is_committed:
+            self.is_committed, self._replaced = False, {}
+        pages, replaced, number, start, done = self._pages, self._replaced, offset >> _PAGE_BITS, offset & _WITHIN_PAGE, 0
+        while done < length:
             page, chunk = pages[number], data[done : done + _PAGE_BYTES - start]
+            if replaced is not None and number not in replaced:
+                replaced[number] = page
             pages[number] = b"".join((page[:start], chunk, page[start + len(chunk) :]))
-            done += len(chunk)
+            number, start, done = number + 1, 0, done + _PAGE_BYTES - start
 
     def resize(self, size: int) -> None:
         """Truncate the array, or extend it with zeros."""
+        size = index(size)
         if size < 0:
             raise IndexError("negative size")
         if size == self._size:
             return
+        self._check_growth(size)
         pages = self._pages
         count = (size + _WITHIN_PAGE) >> _PAGE_BITS
+        self._keep_pages_from(max(0, min(count, len(pages)) - 1))
         if pages:
             pages[-1] = pages[-1].ljust(_PAGE_BYTES, b"\0")
         pages[count:] = [_ZERO_PAGE] * (count - len(pages))
@@ -104,12 +123,17 @@ class Blob:
 
     def splice(self, offset: int, length: int, data: bytes) -> None:
         """Replace a range by data of any length. The following bytes move, but are not part of the patch."""
+        if type(offset) is not int or type(length) is not int or type(data) is not bytes:
+            offset, length, data = index(offset), index(length), bytes(memoryview(data))
         size = self._size
         if not 0 <= offset <= offset + length <= size:
             raise IndexError("the range is outside of the blob")
+        if size - length + len(data) > VALUE_MAX_BYTES:
+            self._check_growth(size - length + len(data))
         if length == size:
+            self._keep_pages_from(0)
             self._size = size = len(data)
-            self._pages = [data] if 0 < size <= _PAGE_BYTES and type(data) is bytes else _paged(bytes(data), 0)
+            self._pages = [data] if 0 < size <= _PAGE_BYTES else _paged(data, 0)
             self._splices, self._kept, self._written = (), 0, {0: size}
             return
         if length == len(data):
@@ -117,12 +141,13 @@ class Blob:
             return
         start, end = offset & ~_WITHIN_PAGE, offset + length
         is_unmodified = self._kept == size and not self._written
+        self._keep_pages_from(start >> _PAGE_BITS)
         self._pages[start >> _PAGE_BITS :] = _paged(
             b"".join((self.read(start, offset - start), data, self.read(end, size - end))), 0
         )
         self._size += len(data) - length
         if is_unmodified and end < size:
-            self._splices += ((offset, length, bytes(data)),)
+            self._splices += ((offset, length, data),)
             self._kept = self._size
         else:
             self._rewrite_from(offset)
@@ -131,6 +156,43 @@ class Blob:
         """Put all bytes from an offset on into the next patch."""
         self._kept = min(self._kept, offset)
         self._written[offset] = self._size - offset
+
+    def _check_growth(self, size: int) -> None:
+        if size > max(self._size, VALUE_MAX_BYTES):
+            raise ValueError(f"a blob has at most {VALUE_MAX_BYTES} bytes")
+
+    def _keep_pages_from(self, first: int) -> None:
+        """Remember the pages from a number on, before they are replaced."""
+        if self.is_committed:
+            self.is_committed, self._replaced = False, {}
+        if (replaced := self._replaced) is not None:
+            for page in self._pages[first:]:
+                replaced.setdefault(first, page)
+                first += 1
+
+    def commit(self) -> None:
+        """Make the current bytes, which the replicas have or will get, the base of the next patch and of `roll_back`."""
+        self._kept = self.stored_size = self._size
+        self._splices, self._replaced, self.is_committed = (), None, True
+        if self._written:
+            self._written = {}
+
+    def roll_back(self) -> None:
+        """Undo all changes since the last `commit`, if there was one."""
+        if self._replaced is None:
+            return
+        pages, count = self._pages, (self.stored_size + _WITHIN_PAGE) >> _PAGE_BITS
+        pages[count:] = [_ZERO_PAGE] * (count - len(pages))
+        for number, page in self._replaced.items():
+            if number < count:
+                pages[number] = page
+        self._size = self.stored_size
+        self.commit()
+
+    def rewrite_all(self) -> None:
+        """Put all bytes into the next patch, because the last one has not reached the blob's key."""
+        self._splices, self._kept, self._written = (), 0, {0: self._size}
+        self._keep_pages_from(len(self._pages))
 
     def copy(self) -> Blob:
         """Return an independent blob. It costs one pointer per 4 KiB."""
@@ -188,15 +250,19 @@ def patched(base: object, type_name: str, patch: bytes) -> Blob:
         blob = base if kept else Blob(type_name)
     except (struct.error, ValueError) as error:
         raise MalformedMessageError(f"a patch is damaged: {error}") from None
+    if type(blob) is Blob:
+        blob.roll_back()
     if type(blob) is not Blob or blob.type_name != type_name or _size_after(len(blob), splices) < kept:
         raise MalformedMessageError("a patch does not fit its value")
+    if size > max(len(blob), VALUE_MAX_BYTES):
+        raise MalformedMessageError("a patch makes its value too large")
     for splice in splices:
         blob.splice(*splice)
     blob.resize(kept)
     blob.resize(size)
     for offset, data in ranges:
         blob.write(offset, data)
-    blob._splices, blob._kept, blob._written = (), size, {}
+    blob.commit()
     return blob
 
 

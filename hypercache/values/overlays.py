@@ -35,6 +35,9 @@ _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 _Pair = tuple[float, bytes]
 
+Edit = tuple[bytes, ...]
+"""A command without its key (`hypercache.values.edits`)."""
+
 
 class Overlay:
     """Base class of the overlays."""
@@ -49,6 +52,19 @@ class Overlay:
         """Serialize the content."""
         value = self.copied()
         return type_of(value).encode(value)
+
+    def edits(self) -> list[Edit] | None:
+        """Return the commands that turn the base into the content, which must not be empty. They never empty the value.
+
+        Returns None if there are no such commands, or an element has the wrong type.
+        """
+        return None
+
+
+def _edits(*commands: Edit) -> list[Edit] | None:
+    """Return the commands that have arguments, or None if an argument is not bytes."""
+    is_valid = all(type(argument) is bytes for each in commands for argument in each)
+    return [each for each in commands if len(each) > 1] if is_valid else None
 
 
 def _in_steps(cut: Callable[[int, int], list[_Value]], begin: int, end: int) -> Iterator[_Value]:
@@ -185,6 +201,10 @@ class SetOverlay(MembersOverlay, Overlay):
             value.put(member)
         return value
 
+    def edits(self) -> list[Edit] | None:
+        """See `Overlay.edits`."""
+        return _edits((b"SADD", *self.added), (b"SREM", *self.removed))
+
 
 class HashOverlay(MappingOverlay[bytes, bytes], FieldDeadlines, Overlay):
     """Overlay of a hash. Its fields never expire, so it must not be used at or after a field's deadline."""
@@ -213,6 +233,16 @@ class HashOverlay(MappingOverlay[bytes, bytes], FieldDeadlines, Overlay):
     def copied(self) -> Hash:
         """Return an independent hash."""
         return ExpiringHash(self.items(), self.deadlines) if self.deadlines else Hash(self.items())
+
+    def edits(self) -> list[Edit] | None:
+        """See `Overlay.edits`."""
+        deadlines, removed = self.deadlines, self.members.removed
+        assert isinstance(deadlines, MappingOverlay)
+        # HSET and HDEL clear the TTLs of their fields, and of no others.
+        cleared = {field for field in chain(self._own, removed) if field in deadlines._base}
+        if deadlines._own or deadlines.members.removed != cleared:
+            return None
+        return _edits((b"HSET", *chain.from_iterable(self._own.items())), (b"HDEL", *removed))
 
 
 class _Ranking(Sequence[_Pair]):
@@ -295,6 +325,13 @@ class SortedSetOverlay(MappingOverlay[bytes, float], Overlay):
     def copied(self) -> SortedSet:
         """Return an independent sorted set."""
         return SortedSet(self.items())
+
+    def edits(self) -> list[Edit] | None:
+        """See `Overlay.edits`."""
+        if not all(isinstance(score, int | float) and score == score for score in self._own.values()):
+            return None
+        pairs = ((b"%r" % float(score), member) for member, score in self._own.items())
+        return _edits((b"ZADD", *chain.from_iterable(pairs)), (b"ZREM", *self.members.removed))
 
 
 class ListOverlay(Overlay):
@@ -387,6 +424,18 @@ class ListOverlay(Overlay):
     def copied(self) -> List:
         """Return an independent list."""
         return List(self)
+
+    def edits(self) -> list[Edit] | None:
+        """See `Overlay.edits`."""
+        if not 0 <= self._begin < self._end <= len(self._base):
+            return None
+        pops = ((b"LPOP", self._begin), (b"RPOP", len(self._base) - self._end))
+        return _edits(
+            *((b"LSET", b"%d" % index, element) for index, element in self._replaced.items()),
+            *((name, b"%d" % count) for name, count in pops if count),
+            (b"LPUSH", *reversed(self._head)),
+            (b"RPUSH", *self._tail),
+        )
 
 
 class StringOverlay(Overlay):

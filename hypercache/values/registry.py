@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from hypercache.errors import CommandError, MalformedMessageError
+from hypercache.limits import VALUE_MAX_BYTES
 from hypercache.values.encoding_limits import Packing
 
 COMPACT_MAX_BYTES: Final = 4096
@@ -84,6 +85,10 @@ _by_code: Final[dict[int, ValueType]] = {}
 
 def register(new: ValueType) -> ValueType:
     """Register a type for all stores in this process, and return it."""
+    assert isinstance(new.name, str), f"the name {new.name!r} is not a str"
+    assert new.name.isprintable(), f"the name {new.name!r} is not printable"
+    assert isinstance(new.code, int), f"the code {new.code!r} of {new.name} is not an integer"
+    assert isinstance(new.values, type), f"the values of {new.name} must be a class, not {new.values!r}"
     assert new.values not in _by_class, f"{new.values.__name__} belongs to {_by_class[new.values].name}"
     assert new.code not in _by_code, f"the code {new.code} belongs to {_by_code[new.code].name}"
     assert 0 <= new.code <= 255, f"the code {new.code} of {new.name} does not fit into a byte"
@@ -277,23 +282,25 @@ def is_built_in(value: object) -> bool:
     return kind is not None and kind.code <= BUILT_IN_CODE_MAX
 
 
+def is_plugin_value(value: object) -> bool:
+    """Return True for the decoded form of a plug-in's value."""
+    return type_of(value).code > BUILT_IN_CODE_MAX
+
+
 def stored_form(value: Any) -> Opaque:
     """Serialize a plug-in's value, without tags, for a table. Raises CommandError if it has no registered type, or that fails."""
     if type(value) not in _by_class:
         raise CommandError(f"ERR a plug-in wrote a value of the class {type(value).__name__}, which is no registered type")
-    data = _checked_encoding(value)
-    return Opaque(data, len(data) + _checked_size(value), value)
-
-
-def _checked_encoding(value: Any) -> Encoded:
-    """Serialize a plug-in's value. Raises CommandError unless a replica or a restarted node could decode the result."""
     data = encoded(value)
     assert type(data) is Encoded
+    if len(data) > VALUE_MAX_BYTES:
+        raise CommandError(f"ERR a plug-in wrote a value of {len(data)} bytes, and the limit is {VALUE_MAX_BYTES}")
     try:
-        decoded(data)
+        # What a replica or a restarted node gets. Later changes to the plug-in's object do not affect it.
+        copy = decoded(data)
     except MalformedMessageError as error:
         raise CommandError(f"ERR {error}") from error
-    return data
+    return Opaque(data, len(data) + _checked_size(value), copy)
 
 
 def _checked_size(value: Any) -> int:

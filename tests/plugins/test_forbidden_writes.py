@@ -96,7 +96,8 @@ def test_handler_cannot_write_to_a_raft_store(raft: RaftNode) -> None:
     assert keyspace.named("accounts").contains(b"h")
     with pytest.raises(CommandError, match="plug-in 'echo' cannot write to a store of level raft"):
         keyspace.named("accounts").delete(b"h")
-    assert keyspace.by_index(0) is raft.client.keyspace.by_index(0)
+    keyspace.by_index(0).put(b"k", b"v")
+    assert raft.client.keyspace.stores["default"].get(b"k") == b"v"
 
 
 def test_async_store_refuses_a_readonly_write_only_if_replies_wait_for_writes() -> None:

@@ -58,7 +58,7 @@ _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
 _NO_DEFERRAL: Final = "ERR '{}' cannot defer its reply on a store of level raft"
 _TOO_MANY_MESSAGES: Final = f"ERR a script on a store of level raft publishes at most {RAFT_SCRIPT_MESSAGES_MAX_BYTES} bytes"
 
-_OVERLAYS: Final[Mapping[type, Callable[[Any], Overlay]]] = {
+OVERLAYS: Final[Mapping[type, Callable[[Any], Overlay]]] = {
     Hash: HashOverlay,
     ExpiringHash: HashOverlay,
     List: ListOverlay,
@@ -66,6 +66,8 @@ _OVERLAYS: Final[Mapping[type, Callable[[Any], Overlay]]] = {
     SortedSet: SortedSetOverlay,
     Stream: StreamOverlay,
 }
+"""The overlay for each class of collections."""
+
 _TYPE_GROUPS: Final = frozenset(("bitmap", "geo", "hash", "hyperloglog", "list", "set", "sorted-set", "stream", "string"))
 
 
@@ -187,7 +189,7 @@ class Draft:
             self._copied.add(key)
             value = self._base.stored(key)
             if value is not None:
-                overlay = _OVERLAYS.get(type_of(value).values) if key in self._large else None
+                overlay = OVERLAYS.get(type_of(value).values) if key in self._large else None
                 copied = with_tags((overlay or type_of(value).copy)(value), self._base.tags(key))
                 changed.load(key, copied, self._base.deadline(key) or 0)
         value = changed.stored(key)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from functools import partial
+from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _RELOADS_MAX_COUNT: Final = 2
+_DEADLINE_MAX_MS: Final = 1 << 62  # leaves room for loading.stale
 
 
 class Loaded(msgspec.Struct, frozen=True):
@@ -382,9 +384,9 @@ class OriginSource:
             _limit_size(self.absent_keys, LOADING_NEGATIVES_MAX_COUNT)[name] = now_ms + int(self._settings.negative_ttl * 1000)
             return None
         loaded = found if isinstance(found, Loaded) else Loaded(found)
-        if not isinstance(loaded.value, bytes):
+        if problem := _problem_of(loaded, now_ms):
             self.failures += 1
-            return f"LOADERR the loader returned {type(loaded.value).__name__}, and must return bytes"
+            return f"LOADERR the loader returned {problem}"
         if not self._keyspace.make_room(store):
             return "LOADERR the value does not fit: used memory > 'maxmemory'"
         ttl = self._settings.ttl if loaded.ttl is None else loaded.ttl
@@ -398,6 +400,17 @@ class OriginSource:
             store.table.refresh_window_ms = max(store.table.refresh_window_ms, kept.deadline - refresh_from_ms)
             _limit_size(self.freshness, LOADING_KNOWN_MAX_COUNT)[name] = _Freshness(kept.stamp, now_ms, ttl, delta, refresh_from_ms)
         return None
+
+
+def _problem_of(loaded: Loaded, now_ms: int) -> str:
+    """Return what is wrong with a loader's result, or "" if it can be stored."""
+    if not isinstance(loaded.value, bytes):
+        return f"{type(loaded.value).__name__}, and must return bytes"
+    # A negative TTL is allowed: the value is stale or has expired.
+    ttl: Any = loaded.ttl
+    if ttl is not None and not (isinstance(ttl, Real) and 0 < now_ms + float(ttl) * 1000 < _DEADLINE_MAX_MS):
+        return "a TTL that is not a number of seconds, or is out of range"
+    return ""
 
 
 def _is_overwritten(load: _Load) -> bool:

@@ -154,6 +154,16 @@ def test_value_is_reloaded_after_its_ttl() -> None:
     assert cache.origin.keys == [b"a", b"b", b"c", b"a"]
 
 
+@pytest.mark.parametrize("ttl", [-1e12, 1e17, float("inf"), float("nan"), "60"])
+def test_value_with_an_invalid_ttl_is_not_stored(ttl: Any) -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: Loaded(b"value", ttl)
+    outcome = cache.ask("get a")
+    cache.advance(0)
+    assert outcome == ["LOADERR the loader returned a TTL that is not a number of seconds, or is out of range"]
+    assert len(cache.store) == 0
+
+
 def test_misses_are_cached_for_the_negative_ttl() -> None:
     cache = Cache(negative_ttl=5.0)
     cache.origin.answer = lambda key: None
