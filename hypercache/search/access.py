@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import METADATA_NAME_MAX_BYTES
 from hypercache.resp.shares import Shares, has_key_access, require_key_access
 from hypercache.search.catalog import catalog_of, no_such_index
+from hypercache.search.limits import NAME_MAX_BYTES
 from hypercache.search.request import Request
 from hypercache.search.schema import ALL_KEYS
 from hypercache.search.shard_queries import Answer, decode_answers, find_matches
@@ -25,7 +25,7 @@ def with_read_access(session: Session, name: bytes, proceed: Callable[[tuple[byt
 
     A proxy has no definitions, so it first asks the primaries for the prefixes. So does a node that does not know the index.
     """
-    if len(name) > METADATA_NAME_MAX_BYTES:
+    if len(name) > NAME_MAX_BYTES:
         raise no_such_index(name)
     if has_key_access(session, ALL_KEYS):
         return proceed(None)

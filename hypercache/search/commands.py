@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import METADATA_NAME_MAX_BYTES
 from hypercache.resp.replies import OK, bulks
 from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import Shares, call, decode_reply, gather_command, has_key_access, require_key_access
@@ -21,7 +20,7 @@ from hypercache.search.access import permitted_answers, with_read_access
 from hypercache.search.arguments import Arguments, unsupported
 from hypercache.search.catalog import STORAGE_TIER_ERROR, catalog_of, no_such_index
 from hypercache.search.execution import merge
-from hypercache.search.limits import DELETE_BATCH_COUNT, DELETE_TIMEOUT_SECONDS, INDEXES_MAX_COUNT
+from hypercache.search.limits import DELETE_BATCH_COUNT, DELETE_TIMEOUT_SECONDS, INDEXES_MAX_COUNT, NAME_MAX_BYTES
 from hypercache.search.replies import Statistics, encode_result, info_reply, search_reply
 from hypercache.search.request import Request, parse_request
 from hypercache.search.schema import decode_definition, encode_definition, parse_schema
@@ -71,8 +70,8 @@ _command = partial(gather_command, group="search", belongs="search")
 )
 def ft_create(session: Session, args: list[bytes]) -> Any:
     """Store the definition. Each node then builds its own index."""
-    if len(args[1]) > METADATA_NAME_MAX_BYTES:
-        raise CommandError(f"ERR the name of an index can have at most {METADATA_NAME_MAX_BYTES} bytes")
+    if len(args[1]) > NAME_MAX_BYTES:
+        raise CommandError(f"ERR the name of an index can have at most {NAME_MAX_BYTES} bytes")
     catalog = catalog_of(session)
     require_key_access(session, catalog.prefixes.get(args[1], ()))
     definition = encode_definition(args[2:])

@@ -3,6 +3,9 @@
 from typing import Final
 
 INDEXES_MAX_COUNT: Final = 256
+# What an entry of the cluster metadata can hold.
+NAME_MAX_BYTES: Final = 1024
+DEFINITION_MAX_BYTES: Final = 256 * 1024
 FIELDS_MAX_COUNT: Final = 1024
 DIMENSIONS_MAX_COUNT: Final = 32_768
 # Applies to offset + limit, and to the k of KNN.

@@ -8,9 +8,8 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.paths import Path, compile_path
-from hypercache.limits import METADATA_VALUE_MAX_BYTES
 from hypercache.search.arguments import Arguments, decode, parse_count, parse_number, quoted, unsupported
-from hypercache.search.limits import DIMENSIONS_MAX_COUNT, FIELDS_MAX_COUNT
+from hypercache.search.limits import DEFINITION_MAX_BYTES, DIMENSIONS_MAX_COUNT, FIELDS_MAX_COUNT
 from hypercache.search.text import STOP_WORDS, fold_case
 
 if TYPE_CHECKING:
@@ -105,11 +104,11 @@ def compile_field_path(text: bytes) -> Path:
 
 def encode_definition(arguments: Sequence[bytes]) -> bytes:
     """Return the metadata entry for the arguments of `parse_schema`. Raises CommandError if it would be too large."""
-    if len(arguments) <= METADATA_VALUE_MAX_BYTES and sum(map(len, arguments)) <= METADATA_VALUE_MAX_BYTES:
+    if len(arguments) <= DEFINITION_MAX_BYTES and sum(map(len, arguments)) <= DEFINITION_MAX_BYTES:
         entry = _FORMAT_VERSION + msgspec.msgpack.encode(arguments)
-        if len(entry) <= METADATA_VALUE_MAX_BYTES:
+        if len(entry) <= DEFINITION_MAX_BYTES:
             return entry
-    raise CommandError(f"ERR the definition of an index can have at most {METADATA_VALUE_MAX_BYTES} bytes")
+    raise CommandError(f"ERR the definition of an index can have at most {DEFINITION_MAX_BYTES} bytes")
 
 
 def decode_definition(entry: bytes) -> Schema:
