@@ -830,6 +830,12 @@ IMPORT_CONFIRM_SECONDS: Final = 0.5
 IMPORT_CONFIRM_BYTES: Final = 16 * MIB
 # How often one run of an import empties the target and starts again, before it fails.
 IMPORT_RESTARTS_MAX_COUNT: Final = 5
+# How long no importer must be connected before the leader gives up a flushed import, ends the import mode of one that cannot be
+# resumed, and gives up any other. The second covers an importer's attempts to reconnect.
+IMPORT_FLUSHED_SECONDS: Final = 2.0
+IMPORT_KILLED_SECONDS: Final = TRANSFER_TIMEOUT_SECONDS + TRANSFER_RETRY_SECONDS
+IMPORT_ABANDONED_SECONDS: Final = 3600.0
+IMPORT_WATCH_SECONDS: Final = 0.5
 # Keys that `import --follow` must copy again: how many are read at once, and how many may wait.
 RECOPY_BATCH_COUNT: Final = 1000
 RECOPY_MAX_COUNT: Final = 5_000_000

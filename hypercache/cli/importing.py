@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import threading
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -36,7 +37,7 @@ def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_
     if follow and source is None:
         raise click.UsageError("--follow requires --from URL")
     server = source_server(source or "", options)
-    with reported_transfer("imported", options, as_json=as_json) as (target, report, display):
+    with _cleaning_up_at_signals(), reported_transfer("imported", options, as_json=as_json) as (target, report, display):
         if source is None:
             import_files(Path(str(path)), target, report, merge=merge)
             return
@@ -47,6 +48,33 @@ def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_
                     if replica.is_standby and not as_json:
                         click.echo("another import follows all primaries; this one takes over if it ends", err=True)
                     replica.follow(lambda lag, stale: display.lag(lag, stale, replica.offset), lambda: bool(received))
+
+
+class _Terminated(BaseException):
+    """A signal has asked the process to end."""
+
+
+@contextmanager
+def _cleaning_up_at_signals() -> Iterator[None]:
+    """Leave the block before SIGTERM or SIGHUP ends the process, so that the import can end import mode."""
+
+    def terminate(number: int, _: object) -> None:
+        signal.signal(number, signal.SIG_DFL)
+        raise _Terminated(number)
+
+    numbers = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) == signal.SIG_DFL]
+    numbers = numbers if threading.current_thread() is threading.main_thread() else []
+    try:
+        for number in numbers:
+            signal.signal(number, terminate)
+        yield
+    except _Terminated as terminated:
+        signal.raise_signal(*terminated.args)
+        # The first process of a container is immune to the signal.
+        raise SystemExit(128 + terminated.args[0]) from None
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.SIG_DFL)
 
 
 @contextmanager

@@ -110,7 +110,12 @@ def reported(verb: str, *, as_json: bool, to_stderr: bool = False) -> Iterator[t
     except (TransferError, ConfigurationError) as error:
         raise click.ClickException("; ".join(filter(None, (str(error), report.advice)))) from None
     except OSError as error:
-        raise click.ClickException(f"{error.filename or 'the file'}: {error.strerror}") from None
+        cause = f"{error.filename or 'the file'}: {error.strerror}"
+        raise click.ClickException("; ".join(filter(None, (cause, report.advice)))) from None
+    except BaseException:
+        if report.advice:
+            click.echo(f"interrupted; {report.advice}", err=True)
+        raise
     result = {**report.as_json(), "seconds": round(time.monotonic() - started, 2)}
     if as_json:
         click.echo(json.dumps(result), err=to_stderr)

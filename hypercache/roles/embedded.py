@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import os
-import socket
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
-from twisted.internet.protocol import Factory, Protocol
 
 from hypercache.client.command_info import CommandInfo, as_bytes
 from hypercache.client.commands import Commands
-from hypercache.client.connection import Argument, Connection
+from hypercache.client.connection import Argument
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError, LinkLostError
 from hypercache.limits import CLIENT_SINGLE_IDLE_COUNT
 from hypercache.net.reactor.interfaces import installed_reactor
+from hypercache.roles.local_connection import LocalConnection
 from hypercache.roles.node import NodeService
 from hypercache.roles.process.tuning import use_monotonic_clock
 from hypercache.roles.settings.validation import validation_errors
@@ -23,11 +22,8 @@ from hypercache.roles.settings.validation import validation_errors
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from twisted.internet.interfaces import IAddress
-
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.resp_server.protocol import ClientFactory
-    from hypercache.resp.session import Session
 
 
 _PORTS: Final = {"resp.listen": "127.0.0.1:0", "cluster.listen": "127.0.0.1:0", "admin.listen": "off"}
@@ -61,9 +57,9 @@ class Node(Commands):
         self._config = os.fspath(config) if config is not None else None
         self._service: NodeService | None = None
         self._stopping = DeferredLock()
-        self._shared: _LocalConnection | None = None
+        self._shared: LocalConnection | None = None
         # Idle connections for blocking commands. Each runs one command at a time, so that it blocks no others.
-        self._idle: list[_LocalConnection] = []
+        self._idle: list[LocalConnection] = []
 
     @property
     def port(self) -> int:
@@ -128,18 +124,18 @@ class Node(Commands):
         """Run a command on the node that has its keys (`Commands.execute`). A blocking command does not delay others."""
         clients = self._running.clients
         if self._shared is None:
-            self._shared = _LocalConnection(clients, self._reactor)
+            self._shared = LocalConnection(clients, self._reactor)
             self._shared.connection.lost.subscribe(self._lost)
         if not _is_blocking(clients, arguments):
             return self._shared.connection.request(*arguments)
-        dedicated = self._idle.pop() if self._idle else _LocalConnection(clients, self._reactor)
+        dedicated = self._idle.pop() if self._idle else LocalConnection(clients, self._reactor)
         dedicated.session.store = self._shared.session.store
         return dedicated.connection.request(*arguments).addBoth(self._release, dedicated)
 
     def _lost(self, _: object) -> None:
         self._shared = None
 
-    def _release(self, reply: Any, dedicated: _LocalConnection) -> Any:
+    def _release(self, reply: Any, dedicated: LocalConnection) -> Any:
         if self._service is not None and dedicated.connection.is_open and len(self._idle) < CLIENT_SINGLE_IDLE_COUNT:
             self._idle.append(dedicated)
         else:
@@ -154,34 +150,3 @@ def _is_blocking(clients: ClientFactory, arguments: tuple[Argument, ...]) -> boo
     if entry is None or entry.blocks is None or entry.name.startswith("wait"):
         return False
     return CommandInfo(entry.name, (0, 0, 0), waits=True).blocking_seconds(request) is not None
-
-
-class _LocalConnection:
-    """An in-process connection to the client port, with all permissions."""
-
-    def __init__(self, clients: ClientFactory, reactor: IReactor) -> None:
-        self.connection = Connection()
-        trusted = _TrustedFactory(clients)
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
-            for end, factory in ((theirs, trusted), (ours, Factory.forProtocol(lambda: self.connection))):
-                end.setblocking(False)
-                reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)  # type: ignore[arg-type]
-        self.session = trusted.session  # the server side's session
-        self.connection.request("HELLO", 3).addErrback(lambda _: None)
-
-
-class _TrustedFactory(Factory):
-    """Factory that marks the server side of an in-process connection as trusted."""
-
-    noisy = False
-    session: Session
-
-    def __init__(self, clients: ClientFactory) -> None:
-        self._clients = clients
-
-    def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        protocol = self._clients.buildProtocol(addr)
-        self.session = protocol.session
-        self.session.trust()
-        return protocol

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.admin.dashboard.events import EventLog
 from hypercache.limits import READY_STALLED_SECONDS
 from hypercache.roles.assembly import assemble_node
+from hypercache.roles.local_connection import LocalConnection
 from hypercache.roles.node_context import NodeContext
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.dashboard import slot_placement
+from hypercache.transfer.watchdog import ImportWatchdog
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -51,7 +53,14 @@ class NodeService(Role):
         )
         self.admin = self.admin_port.resource
         parts.cluster.consensus.observers.subscribe(self._events.state_changed)
-        parts.maintenance.tick.subscribe(self._sample)
+        import_watchdog = ImportWatchdog(
+            parts.data.keyspace,
+            is_leader=lambda: control.leader == self.identity.node_id,
+            has_importer=self.admin_port.may_have_importer,
+            connect=lambda: LocalConnection(self.clients, reactor).connection,
+            seconds=reactor.seconds,
+        )
+        parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick)
         parts.services.starting.subscribe(self._starting)
         parts.drain.closing.subscribe(self._begin_stop)
 

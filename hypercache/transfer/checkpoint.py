@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from hypercache.errors import TransferError
 from hypercache.resp.commands.cluster.continuity import Continuity
+
+CHECKPOINT_STORE: Final = "hypercache-import"
+"""A store of level raft that exists while an import is unfinished."""
+CHECKPOINT_KEY: Final = "checkpoints"
+"""A hash in that store, with a `Checkpoint` for each importer's client name."""
 
 
 class StartOverError(TransferError):

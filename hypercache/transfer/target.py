@@ -16,14 +16,21 @@ import msgspec
 
 from hypercache.client.servers import parse_servers
 from hypercache.errors import ConfigurationError, TransferError
-from hypercache.limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, IMPORT_RESTARTS_MAX_COUNT
+from hypercache.limits import IMPORT_ABANDONED_SECONDS, IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, IMPORT_RESTARTS_MAX_COUNT
 from hypercache.net.addresses import ANYWHERE, parse_address
 from hypercache.resp.commands.cluster.continuity import IMPORTER_PREFIX, Continuity
-from hypercache.transfer.checkpoint import Checkpoint, ClusterReport, ImportRunningError, StartOverError
+from hypercache.transfer.checkpoint import (
+    CHECKPOINT_KEY,
+    CHECKPOINT_STORE,
+    Checkpoint,
+    ClusterReport,
+    ImportRunningError,
+    StartOverError,
+)
 from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError
 from hypercache.transfer.loader import Loader, databases_of
 from hypercache.transfer.rdb_file import Database
-from hypercache.transfer.retry import attempts, call
+from hypercache.transfer.retry import attempts, call, check_available
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -34,10 +41,6 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-_STORE: Final = "hypercache-import"
-"""A store of level raft that exists while an import is unfinished."""
-_KEY: Final = "checkpoints"
-"""A hash in that store, with a `Checkpoint` for each importer's client name."""
 _REPLICAS_SECONDS: Final = 10.0
 _PREDECESSOR_SECONDS: Final = 3.0
 """How long a node may take to run the last commands of a killed importer and close its connection."""
@@ -61,6 +64,7 @@ class Target:
         self._saved = b""  # the checkpoint as the cluster has it; empty if it has none
         self._is_tracked = False  # whether the server reports its continuity
         self.has_mode = False  # whether this import has turned on import mode
+        self._must_unregister = False  # whether the cluster may have a checkpoint of this import
         self._replays = False
         self._has_written = False
         self._has_flushed = False  # whether this import may have moved a floor since the last confirmation
@@ -102,6 +106,9 @@ class Target:
     def inherit(self, other: Checkpoint) -> None:
         """Take over the result of another import, which has turned on import mode."""
         self.has_mode = True
+        self._inherit_omissions(other)
+
+    def _inherit_omissions(self, other: Checkpoint) -> None:
         for reason, count in other.omitted.items():
             self._report.omit(reason, count=count)
 
@@ -121,7 +128,7 @@ class Target:
         earlier = self._of_source(found)
         self.retry(lambda: self._require_ended(earlier if merge else found, waits=not self._group))
         # An operator who has turned the mode off or flushed a database has given up that import, and the keys may be in use.
-        is_unfinished = bool(found) and self.retry(self._is_mode_on)
+        is_unfinished = bool(found) and not self.retry(self._was_mode_turned_off)
         previous = next((each for each in earlier.values() if is_unfinished and not cluster.was_flushed_since(each.cluster)), None)
         if previous is None and not merge:
             self.retry(lambda: self.loader.require_empty([*databases_of(self.connection)]))
@@ -134,15 +141,16 @@ class Target:
             self._checkpoint.merges |= previous.merges
             self._checkpoint.histories = previous.histories
             self._checkpoint.omitted = previous.omitted
-            self._checkpoint.positions = previous.positions if cluster.has_data_of(previous.cluster) else {}
+            can_resume = cluster.has_data_of(previous.cluster) and self.retry(self._is_mode_on)
+            self._checkpoint.positions = previous.positions if can_resume else {}
         self._checkpoint.databases = sorted(self.loader.databases)
         if not self.retry(lambda: self._register(found, earlier if is_unfinished and self.merges else found)):
-            self.has_mode = False
+            self.has_mode = self._must_unregister = False
             return self.begin(sources, merge=merge, replays=replays)
         if previous is not None:
             self._has_written = True
             self._count_evictions(cluster.evicted_since(previous.cluster))
-            self.inherit(previous)
+            self._inherit_omissions(previous)
             # It may have reconnected just before it was replaced.
             self.retry(lambda: self._require_ended(earlier))
         return self._checkpoint.positions if self._has_written else None
@@ -246,14 +254,18 @@ class Target:
         return is_exact and not self._report.omitted
 
     def close(self) -> None:
-        """Close the connections. The checkpoint and import mode remain if the next run can use them."""
-        if self._saved and self._has_written and (self._checkpoint.positions or not self._checkpoint.merges):
-            self._report.advice = "run the import again to continue, or give it up with CONFIG SET import-mode no"
-        elif self._saved or self.has_mode:
-            with suppress(TransferError):
-                # The current connection may have unread replies.
-                self._use(Connection(self._given.server, self.connection.address))
-                self._unregister()
+        """Close the connections. The checkpoint remains if the next run can use it, and import mode if that run can resume."""
+        if self._saved and self._has_written and self._checkpoint.positions:
+            self._report.advice = (
+                f"run the import again within {IMPORT_ABANDONED_SECONDS / 60:.0f} minutes to continue, "
+                "or give it up with CONFIG SET import-mode no"
+            )
+        elif self._saved and self._has_written and not self._checkpoint.merges:
+            self._report.advice = "run the import again, or flush the keys that it has written"
+            if self.has_mode:
+                self._on_new_connection(self._suspend)
+        elif self._must_unregister or self.has_mode:
+            self._on_new_connection(self._unregister)
         self._end_presence()
         for each in {self.connection, *self._silent} - {self._given}:
             each.socket.close()
@@ -299,6 +311,14 @@ class Target:
 
     # Connections
 
+    def _on_new_connection(self, action: Callable[[], None]) -> None:
+        """Try an action through any node, because the current connection may be lost or have unread replies."""
+        for address in dict.fromkeys([self.connection.address, *self._addresses]):
+            with suppress(TransferError):
+                self._use(Connection(self._given.server, address))
+                action()
+                return
+
     def _reconnect(self, cause: TransferError) -> None:
         if isinstance(cause.__context__, TimeoutError) and not isinstance(cause, StartOverError):
             self._silent.append(self.connection)
@@ -337,9 +357,9 @@ class Target:
             call(self.connection, "CLIENT", "SETNAME", self._name)
         if self._saved:
             self.loader.selected = None
-            call(self.connection, "SELECT", _STORE)
+            call(self.connection, "SELECT", CHECKPOINT_STORE)
             # A node that is cut off or outdated cannot read a raft store.
-            if not call(self.connection, "HEXISTS", _KEY, self._name):
+            if not call(self.connection, "HEXISTS", CHECKPOINT_KEY, self._name):
                 return False
             self.loader.select(0)
         self._set_source("ON")
@@ -351,6 +371,8 @@ class Target:
 
     def _show_presence(self) -> None:
         """Keep an idle import source connected, so that `hypercache status` does not take the import for dead."""
+        if not self.has_mode:
+            return
         try:
             self._presence = self._presence or Connection(self._given.server, self.connection.address)
             self._presence.attempt("CLIENT", "IMPORT-SOURCE", "ON")
@@ -423,6 +445,20 @@ class Target:
     def _is_mode_on(self) -> bool:
         return bool(self.connection.attempt("CONFIG", "GET", "import-mode") == [b"import-mode", b"yes"])
 
+    def _was_mode_turned_off(self) -> bool:
+        """Return True after CONFIG SET import-mode no. An unfinished import that needs no mode removes the override instead."""
+        overrides = self.connection.attempt("HYPERCACHE.CONFIG", "LIST")
+        check_available(self.connection, overrides)
+        if not isinstance(overrides, list):
+            return not self._is_mode_on()
+        return (b"import-mode", b"no") in zip(overrides[::2], overrides[1::2], strict=True)
+
+    def _reset_mode(self) -> bool:
+        """End import mode without giving up the import. Return False if the target refuses that."""
+        reply = self.connection.attempt("HYPERCACHE.CONFIG", "RESET", "import-mode")
+        check_available(self.connection, reply)
+        return not isinstance(reply, ReplyError)
+
     def _require_mode(self) -> None:
         if self.has_mode and not self._is_mode_on():
             self._has_written = False
@@ -431,13 +467,13 @@ class Target:
     def _checkpoints(self) -> dict[str, Checkpoint]:
         if not self._is_tracked or not self._has_store():
             return {}
-        self.loader.select(_STORE)
-        flat = call(self.connection, "HGETALL", _KEY)
+        self.loader.select(CHECKPOINT_STORE)
+        flat = call(self.connection, "HGETALL", CHECKPOINT_KEY)
         self.loader.select(0)
         return {name.decode(): msgspec.json.decode(each, type=Checkpoint) for name, each in zip(flat[::2], flat[1::2], strict=True)}
 
     def _has_store(self) -> bool:
-        return _STORE.encode() in call(self.connection, "HYPERCACHE.STORE", "LIST")
+        return CHECKPOINT_STORE.encode() in call(self.connection, "HYPERCACHE.STORE", "LIST")
 
     def _of_source(self, found: dict[str, Checkpoint]) -> dict[str, Checkpoint]:
         return {name: each for name, each in found.items() if not set(self._checkpoint.sources).isdisjoint(each.sources)}
@@ -456,8 +492,8 @@ class Target:
                     raise ImportRunningError(f"another import is running; stop it, or kill the target's client named {name}")
 
     def _register(self, found: Iterable[str], replaced: Iterable[str]) -> bool:
-        """Turn on import mode and store the checkpoint. Return False if an import that was not ``found`` came first."""
-        if self._replays or (self._is_tracked and not self._checkpoint.merges):
+        """Store the checkpoint, with import mode for a replay. Return False if an import that was not ``found`` came first."""
+        if self._replays:
             try:
                 call(self.connection, "CONFIG", "SET", "import-mode", "yes")
                 self.has_mode = True
@@ -465,34 +501,40 @@ class Target:
                 raise
             except TransferError:
                 pass  # `finish` reports it
-        if self._is_tracked and self.has_mode:
-            self._create_store()
+        if self._is_tracked and (self.has_mode or not self._checkpoint.merges) and self._create_store():
+            self._must_unregister = True
             call(self.connection, "CLIENT", "SETNAME", self._name)
-            self.loader.select(_STORE)
-            call(self.connection, "WATCH", _KEY)
-            if {each.decode() for each in call(self.connection, "HKEYS", _KEY)} - {self._name, *found}:
+            self.loader.select(CHECKPOINT_STORE)
+            call(self.connection, "WATCH", CHECKPOINT_KEY)
+            if {each.decode() for each in call(self.connection, "HKEYS", CHECKPOINT_KEY)} - {self._name, *found}:
                 call(self.connection, "UNWATCH")
                 return False
             encoded = msgspec.json.encode(self._checkpoint)
             call(self.connection, "MULTI")
             for name in replaced:
-                call(self.connection, "HDEL", _KEY, name)
-            call(self.connection, "HSET", _KEY, self._name, encoded)
+                call(self.connection, "HDEL", CHECKPOINT_KEY, name)
+            call(self.connection, "HSET", CHECKPOINT_KEY, self._name, encoded)
             if call(self.connection, "EXEC") is None:
                 return False
             self._saved = encoded
+            if not self.has_mode and (found or not self._is_mode_on()):
+                self._reset_mode()
         if not self._introduce():
             raise self._replaced()
         return True
 
-    def _create_store(self) -> None:
+    def _create_store(self) -> bool:
+        """Return whether the store exists. Only an import with import mode cannot do without it."""
         try:
-            call(self.connection, "HYPERCACHE.STORE", "CREATE", _STORE, "LEVEL", "raft")
+            call(self.connection, "HYPERCACHE.STORE", "CREATE", CHECKPOINT_STORE, "LEVEL", "raft")
         except ConnectionLostError:
             raise
-        except TransferError:
+        except TransferError as error:
+            if "NOPERM" in str(error) and not self.has_mode:
+                return False
             if not any(self._has_store() for _ in attempts(_PREDECESSOR_SECONDS)):
                 raise
+        return True
 
     def _encode(self) -> bytes:
         self._checkpoint.databases = sorted(self.loader.databases)
@@ -503,11 +545,11 @@ class Target:
     def _save(self) -> None:
         if not self._saved:
             return
-        self.loader.select(_STORE)
-        if not call(self.connection, "HEXISTS", _KEY, self._name):
+        self.loader.select(CHECKPOINT_STORE)
+        if not call(self.connection, "HEXISTS", CHECKPOINT_KEY, self._name):
             raise self._replaced()
         if (encoded := self._encode()) != self._saved:
-            call(self.connection, "HSET", _KEY, self._name, encoded)
+            call(self.connection, "HSET", CHECKPOINT_KEY, self._name, encoded)
             self._saved = encoded
         self.loader.select(0)
 
@@ -534,20 +576,32 @@ class Target:
             # Two that leave together may both drop the store.
             if self._is_mode_on():
                 raise
-        self.has_mode = False
+        self.has_mode = self._must_unregister = False
+
+    def _has_other_import(self) -> bool:
+        """Return whether another import is running or can be resumed."""
+        others = {name: each for name, each in self._checkpoints().items() if name != self._name}
+        return any(each.positions for each in others.values()) or bool(others and others.keys() & self._importers())
+
+    def _suspend(self) -> None:
+        """End import mode, and keep the checkpoint, so that the next run may replace the keys."""
+        if not self._has_other_import() and not self._reset_mode():
+            self._unregister()
 
     def _unregister(self) -> None:
         self._saved = b""
-        if not self.has_mode:
+        if not (self.has_mode or self._must_unregister):
             return
         self.connection.attempt("CLIENT", "IMPORT-SOURCE", "OFF")
-        if self._checkpoints().keys() - {self._name}:
-            self.loader.select(_STORE)
-            call(self.connection, "HDEL", _KEY, self._name)
+        if self._has_other_import():
+            self.loader.select(CHECKPOINT_STORE)
+            call(self.connection, "HDEL", CHECKPOINT_KEY, self._name)
             self.loader.select(0)
-            self._report.notes.append("import mode stays on for another import; CONFIG SET import-mode no ends it")
+            if self._is_mode_on():
+                self._report.notes.append("import mode stays on for another import; CONFIG SET import-mode no ends it")
         else:
-            call(self.connection, "CONFIG", "SET", "import-mode", "no")
+            if self.has_mode:
+                call(self.connection, "CONFIG", "SET", "import-mode", "no")
             if self._is_tracked and self._has_store():
-                call(self.connection, "HYPERCACHE.STORE", "DROP", _STORE)
-        self.has_mode = False
+                call(self.connection, "HYPERCACHE.STORE", "DROP", CHECKPOINT_STORE)
+        self.has_mode = self._must_unregister = False

@@ -21,6 +21,7 @@ from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
+from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
 from hypercache.roles.process.tuning import report_failure
@@ -80,6 +81,7 @@ class AdminWiring:
         self.history = TrafficHistory(Traffic if server is None else lambda: traffic_counters(server), time.time)
         topics: dict[str, Any] = {
             "report": self._report,
+            "has_importer": lambda: server is not None and has_importer(server),
             "history": lambda count: self.history.latest(count),
             "links": lambda: link_rows(cluster_port.metrics, cluster_port.links(), context.reactor.seconds()),
         }
@@ -105,6 +107,11 @@ class AdminWiring:
     def cover(self, group: ProcessGroup) -> None:
         """Make `/stats` and `/metrics` cover a group. The report for `/cluster` does not, because each process sends its own."""
         self.resource.expose(Exposition(group.metrics, lambda: group.stats(self._stats())), group.refresh)
+
+    async def may_have_importer(self) -> bool:
+        """Return False if all linked nodes and proxies confirm that no importer is connected."""
+        results, errors = await self.inspector.gather(self.cluster.members("cache", "proxy"), "has_importer")
+        return not results or any(results.values()) or any(error != "no link" for error in errors.values())
 
     def collect_report(self, done: Callable[[dict[str, Any] | None], None]) -> None:
         """Serve HYPERCACHE.REPORT (`hypercache.resp.contracts.ClusterReports`)."""

@@ -44,6 +44,12 @@ class Continuity(msgspec.Struct, frozen=True):
     importers: list[str]  # the client names of the connected imports
 
 
+def has_importer(server: ServerContext) -> bool:
+    """Return whether `hypercache import`, or another client with CLIENT IMPORT-SOURCE ON, is connected to this member."""
+    prefix = IMPORTER_PREFIX.encode()
+    return any(each.session.import_source or (each.session.name or b"").startswith(prefix) for each in server.clients)
+
+
 def _report_later(server: ServerContext, done: Callable[[bytes], None]) -> None:
     """Wait briefly for the replicas of this node's writes, as WAIT does. Then call ``done`` with the report."""
     if server.cluster.copies is None:
