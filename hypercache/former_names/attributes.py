@@ -528,11 +528,11 @@ ATTRIBUTES: Final = {
     "store.tombstones": {"Tombstones": {"slot_level": "slot_in_sync"}},
     "testing.cluster.clients": {"ClusterLoad": {"look": "read_all"}},
     "testing.cluster.disk": {"StoreImage": {"buried": "tombstones"}},
-    "testing.cluster.host": {
-        "Host": {"hand": "call_soon", "lives": "starts"},
+    "testing.cluster.host": {"Host": {"hand": "call_soon", "lives": "starts"}},
+    "testing.cluster.keys": {"WrittenKey": {"wrong": "violation"}},
+    "testing.cluster.machine": {
         "MemoryIdentity": {"give_way": "yield_to_duplicate", "note_members": "record_clustered", "rival": "duplicate"},
     },
-    "testing.cluster.keys": {"WrittenKey": {"wrong": "violation"}},
     "testing.cluster.node": {"SimulatedNode": {"peering": "cluster_port", "sharing": "sharding"}},
     "testing.cluster.observed_data": {"ObservedData": {"held_at": "version_at", "look": "observe", "owed": "expected_versions"}},
     "testing.cluster.raft_log": {

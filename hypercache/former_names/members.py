@@ -381,7 +381,11 @@ RENAMED: Final = {
     "tap": {"read_config": "former_helpers:read_config"},
     "testing.checker.registers": {"But": "AllExcept"},
     "testing.cluster.control": {"STORE": "testing.cluster.quorum_load:STORE"},
-    "testing.cluster.host": {"Kept": "testing.cluster.disk:StoreImage", "KnownIdentity": "MemoryIdentity"},
+    "testing.cluster.host": {
+        "Kept": "testing.cluster.disk:StoreImage",
+        "KnownIdentity": "testing.cluster.machine:MemoryIdentity",
+        "MemoryIdentity": "testing.cluster.machine:MemoryIdentity",
+    },
     "testing.cluster.observed_data": {"Held": "Version", "Holdings": "ObservedData"},
     "testing.cluster.raft_log": {"AgreedLog": "SimulatedLog", "Seat": "GroupMember"},
     "testing.cluster.wires": {"End": "ConnectionEnd"},

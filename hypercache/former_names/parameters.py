@@ -145,8 +145,8 @@ PARAMETERS: Final = {
     "store.keyspace": {"Keyspace.define": {"arbiter": "conflict_resolver"}, "Keyspace.start_journals": {"lapsed": "invalidated"}},
     "store.tombstones": {"Tombstones.drop_some": {"untold": "unreplicated"}},
     "testing.cluster.clients": {"ClusterLoad.__init__": {"broken": "on_violation"}, "ClusterLoad.ask": {"taken": "on_reply"}},
-    "testing.cluster.host": {"Host.die": {"keeps": "durable"}, "MemoryIdentity.give_way": {"rival": "other"}},
     "testing.cluster.keys": {"WrittenKey.__init__": {"doubt": "skew"}},
+    "testing.cluster.machine": {"Machine.die": {"keeps": "durable"}, "MemoryIdentity.give_way": {"rival": "other"}},
     "testing.cluster.raft_log": {
         "SimulatedLog.__init__": {"reaches": "delivers"},
         "SimulatedLog.propose": {"seat": "member"},

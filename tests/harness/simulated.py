@@ -6,6 +6,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from hypercache.slots import slot_of
+from hypercache.testing.cluster.process import SimulatedProxy
 from hypercache.testing.cluster.world import World
 from tests.harness.cluster import Cluster, encoded
 
@@ -27,8 +28,8 @@ class SimulatedClient:
     def __init__(self, cluster: SimulatedCluster, number: int, *, clustered: bool) -> None:
         self.replies: list[Any] = []
         self._cluster = cluster
-        self._host = cluster.world.hosts[number]
-        self._connection = cluster.node(number).client(self.replies.append, clustered=clustered)
+        self._host = cluster.world.machines[number]
+        self._connection = self._host.node.client(self.replies.append, clustered=clustered)
 
     def send(self, *command: object) -> list[Any]:
         """Send a command, and return `replies`."""
@@ -64,24 +65,24 @@ class SimulatedCluster(Cluster):
 
     def start(self, *numbers: int) -> None:
         for number in numbers:
-            self.world.hosts[number].start()
+            self.world.machines[number].start()
 
     def stop(self, *numbers: int, durable: bool = False) -> None:
         for number in numbers:
-            self.world.hosts[number].stop(durable=durable)
-        self.wait(lambda: not any(self.world.hosts[number].alive for number in numbers))
+            self.world.machines[number].stop(durable=durable)
+        self.wait(lambda: not any(self.world.machines[number].alive for number in numbers))
 
     def kill(self, *numbers: int, durable: bool = False) -> None:
         for number in numbers:
-            self.world.hosts[number].die(durable=durable)
+            self.world.machines[number].die(durable=durable)
 
     def pause(self, *numbers: int) -> None:
         for number in numbers:
-            self.world.hosts[number].sleep()
+            self.world.machines[number].sleep()
 
     def resume(self, *numbers: int) -> None:
         for number in numbers:
-            self.world.hosts[number].wake()
+            self.world.machines[number].wake()
 
     def partition(self, some: Collection[int], others: Collection[int], *, one_way: bool = False) -> None:
         self.world.wires.separate(some, others, one_way=one_way)
@@ -90,7 +91,9 @@ class SimulatedCluster(Cluster):
         self.world.wires.heal()
 
     def is_ready(self, number: int) -> bool:
-        node = self.world.hosts[number].node
+        node = self.world.machines[number].node
+        if isinstance(node, SimulatedProxy):
+            return not node.data_path.not_ready_reason()
         return node is not None and not node.sharding.not_ready_reason(has_leader=bool(node.control.leader))
 
     def client(self, number: int, store: object = None, *, clustered: bool = False) -> SimulatedClient:
@@ -103,6 +106,27 @@ class SimulatedCluster(Cluster):
         while not condition():
             assert self.world.clock.seconds() < end, f"not within {seconds} s"
             self.run(step)
+
+    # Proxies, links and clocks
+
+    def add_proxy(self, *settings: str) -> int:
+        """Start a proxy with its own settings, and wait until it is ready. Return its number, which works like that of a node."""
+        number = self.world.add_proxy(*settings).number
+        self.wait_ready(number)
+        return number
+
+    def proxy(self, number: int) -> SimulatedProxy:
+        proxy = self.world.proxies[number].node
+        assert proxy is not None
+        return proxy
+
+    def slow_down(self, round_trip: float, some: Collection[int] = (), others: Collection[int] = ()) -> None:
+        """Add seconds to the round trip between two groups, by default of all nodes and proxies. 0 restores the links."""
+        self.world.wires.slow_down(some or self.world.machines, others or self.world.machines, round_trip)
+
+    def step_clocks(self, seconds: float, within: float = 0.0) -> None:
+        """Move all wall clocks forward or back: at once, or each at its own time ``within`` seconds."""
+        self.world.step_clocks(seconds, within)
 
     # Virtual time
 

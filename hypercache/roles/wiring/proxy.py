@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
     from hypercache.resp import ServerContext
     from hypercache.resp.table import CommandTable
     from hypercache.ring import View
-    from hypercache.roles.base import RoleContext
+    from hypercache.roles.environment import Environment
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace
 
@@ -51,7 +50,7 @@ class ProxyWiring:
     _users: ProxyUsers
 
     def __init__(
-        self, context: RoleContext, keyspace: Keyspace, observer: ClusterObserver, cluster_port: ClusterPort, table: CommandTable
+        self, context: Environment, keyspace: Keyspace, observer: ClusterObserver, cluster_port: ClusterPort, table: CommandTable
     ) -> None:
         settings, identity, reactor, tracer = context.settings, context.identity, context.reactor, context.tracer
         self._settings = settings
@@ -91,7 +90,7 @@ class ProxyWiring:
             tracer=tracer,
             grace_period=cluster_port.busy.grace_period,
         )
-        self._writes = ProxyWriteHistory(self.ring, self.router.count_of, lambda: observer.state.voters, time.time)
+        self._writes = ProxyWriteHistory(self.ring, self.router.count_of, lambda: observer.state.voters, context.wall)
         self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
         self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)
         self._stores = ProxyStores(client, keyspace, self._barrier)

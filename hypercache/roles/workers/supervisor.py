@@ -50,6 +50,7 @@ class SupervisorService(ProxyService):
             worker.on_report.subscribe(self._check_start)
             worker.on_exit.subscribe(partial(self._fail_start, worker.number))
         self.admin_port.cover(self._totals)
+        self.parts.client_port_opened.subscribe(self._start_dispatcher)
         if self.identity.is_new:
             # These identities were derived from another one.
             shutil.rmtree(Path(settings.node.data_dir, DIRECTORY_NAME), ignore_errors=True)
@@ -58,8 +59,7 @@ class SupervisorService(ProxyService):
         yield from super()._services()
         yield Step("workers", self._start_workers, self._stop_workers)
 
-    async def _open_client_port(self) -> None:
-        await super()._open_client_port()
+    def _start_dispatcher(self) -> None:
         port = self.ports.listening("resp")
         port.stopReading()
         self._dispatcher = Dispatcher(port.socket, self._recipients, self._reactor)

@@ -1,4 +1,4 @@
-"""A simulated client's connection to the client port of a node."""
+"""A simulated client's connection to the client port of a node or a proxy."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.store import Store
-    from hypercache.testing.cluster.node import SimulatedNode
+    from hypercache.testing.cluster.process import SimulatedProcess
     from hypercache.testing.sim.clock import NodeClock
 
 
@@ -22,7 +22,7 @@ class Connection:
     """A connection without latency. ``done`` gets each reply and push, and an error for each command cut off by a close."""
 
     def __init__(
-        self, node: SimulatedNode, clock: NodeClock, done: Callable[[Any], None], *, clustered: bool, store: Store | None
+        self, node: SimulatedProcess, clock: NodeClock, done: Callable[[Any], None], *, clustered: bool, store: Store | None
     ) -> None:
         self._node = node
         self._clock = clock
@@ -31,7 +31,7 @@ class Connection:
         self._unanswered = 0
         self._is_asking = False
         self._transport = _Transport(self._poll_soon)
-        self._protocol = node.parts.server.clients.buildProtocol(None)
+        self._protocol = node.clients.buildProtocol(None)
         self.session = self._protocol.session
         self.session.clustered = clustered
         if store is not None:

@@ -1,4 +1,4 @@
-"""The environment of a simulated node: virtual time, a simulated network and disk, and an idealized Raft log."""
+"""The environments of simulated nodes and proxies: virtual time, a simulated network and disk, and an idealized Raft log."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.machine import ClusterMachine
     from hypercache.store import Keyspace
     from hypercache.testing.cluster.host import Host
+    from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.cluster.world import World
     from hypercache.testing.sim.clock import NodeClock
 
@@ -39,14 +40,14 @@ _SCRIPT_STEP_SECONDS: Final = 0.01
 """The virtual time that a script runs between two checks of its time slice."""
 
 
-class SimulatedEnvironment:
-    """The `hypercache.roles.environment.NodeEnvironment` of one run of a host's node."""
+class MachineEnvironment:
+    """The `hypercache.roles.environment.Environment` of one run of a machine's process."""
 
-    def __init__(self, world: World, host: Host, clock: NodeClock) -> None:
+    def __init__(self, world: World, host: Machine[Any], clock: NodeClock) -> None:
         self._world = world
         self._host = host
         self._clock = clock
-        self.name = f"n{host.number}"
+        self.name = host.name
         self.settings = world.settings_of(host)
         self.identity = cast("Identity", host.identity)
         self.reactor = cast("IReactor", clock)
@@ -79,6 +80,20 @@ class SimulatedEnvironment:
             **parts,
         )
 
+    def block(self, seconds: float) -> None:
+        """Let virtual time pass while the node does nothing else."""
+        self._host.block(seconds)
+
+    def command_failed(self, command: str, error: Exception) -> None:
+        """End the run."""
+        self._world.command_failed(command, error)
+
+
+class SimulatedEnvironment(MachineEnvironment):
+    """The `hypercache.roles.environment.NodeEnvironment` of one run of a host's node."""
+
+    _host: Host
+
     def persistence(self, keyspace: Keyspace, changes: Changes, replicated: object) -> SimulatedPersistence:
         """Keep the stores on the host's disk."""
         return SimulatedPersistence(self._host, self._clock)
@@ -100,14 +115,6 @@ class SimulatedEnvironment:
             machine=machine,
             drain_clients=drain_clients,
         )
-
-    def block(self, seconds: float) -> None:
-        """Let virtual time pass while the node does nothing else."""
-        self._host.block(seconds)
-
-    def command_failed(self, command: str, error: Exception) -> None:
-        """End the run."""
-        self._world.command_failed(command, error)
 
 
 class SimulatedPorts(Ports):

@@ -7,14 +7,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.roles.assembly import NodeParts, assemble_node
-from hypercache.testing.cluster.connection import Connection
 from hypercache.testing.cluster.control import SimulatedControl
 from hypercache.testing.cluster.environment import SimulatedEnvironment
+from hypercache.testing.cluster.process import SimulatedProcess
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from hypercache.store import Store
     from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.world import World
     from hypercache.testing.sim.clock import NodeClock
@@ -26,53 +23,25 @@ _STALL_POLL_SECONDS: Final = 0.05
 _DUPLICATE_DELAY_SECONDS: Final = 0.5
 
 
-class SimulatedNode:
+class SimulatedNode(SimulatedProcess):
     """One run of a node, from start to crash."""
 
     def __init__(self, world: World, host: Host, clock: NodeClock) -> None:
-        self._host = host
-        self._clock = clock
-        self.env = SimulatedEnvironment(world, host, clock)
-        parts = assemble_node(self.env)
+        env = SimulatedEnvironment(world, host, clock)
+        parts = assemble_node(env)
+        super().__init__(world, host, clock, env, parts.cluster.port, parts.server.clients, parts.services)
         self.parts: NodeParts = parts
-        self.keyspace, self.sharding = parts.data.keyspace, parts.data.sharding
-        self.cluster_port, self.routing = parts.cluster.port, parts.cluster.routing
+        self.keyspace, self.sharding, self.routing = parts.data.keyspace, parts.data.sharding, parts.cluster.routing
         self.control = cast("SimulatedControl", parts.cluster.consensus.control)
-        self.server = parts.server.clients.server
-        self.is_stopping = self.has_ended = False
-        self._world = world
         quorum: Any = self.sharding.quorum
         self._handle, quorum.handle = quorum.handle, self._handle_with_faults
         self._store_for, quorum.store_for = quorum.store_for, self._store_unless_faults
 
-    def now_ms(self) -> int:
-        """Return its time in Unix milliseconds."""
-        return int(self._host.wall() * 1000)
-
-    def start(self) -> None:
-        """Join or rejoin the cluster."""
-        self.parts.services.startService().addErrback(self._world.fail)
-
-    def stop(self) -> Deferred[None]:
-        """Shut down gracefully."""
-        self.is_stopping = True
-        return self.parts.services.stopService().addErrback(self._world.fail)
-
-    def report_busy(self, member: int) -> None:
-        """Receive a report on a member's busy connection."""
-        link = self.cluster_port.link_to(member)
-        if link is not None:
-            self.cluster_port.busy.received(link)
-
     def end(self) -> None:
         """Leave the Raft group because the process has died."""
-        self.has_ended = True
+        super().end()
         if self.control.consensus is not None:
             self.control.consensus.stop()
-
-    def client(self, done: Callable[[Any], None], *, clustered: bool = False, store: Store | None = None) -> Connection:
-        """Return a new client connection. ``done`` gets each reply, or an exception for an error reply."""
-        return Connection(self, self._clock, done, clustered=clustered, store=store)
 
     def _store_unless_faults(self, name: str, view: int, size: int, now_ms: int) -> Any:
         """Let the compiled core apply a quorum write, unless a fault of `_handle_with_faults` may concern it."""

@@ -152,10 +152,17 @@ class GroupMember:
 class SimulatedLog:
     """The cluster's single, shared log."""
 
-    def __init__(self, clock: HeapClock, random: random.Random, delivers: Callable[[int, int], bool]) -> None:
+    def __init__(
+        self,
+        clock: HeapClock,
+        random: random.Random,
+        delivers: Callable[[int, int], bool],
+        link_latency: Callable[[int, int], float] = lambda *_: 0.0,
+    ) -> None:
         self.machine = ControlMachine()  # the state machine after the last entry
         self.terms = [0]  # the term of each entry
         self.times_ms = [0]  # the commit time of each entry, in Unix milliseconds
+        self.ahead = 0.0  # the offset of those times from the true time, in seconds
         self.term = 1  # the current term
         self.leader = 0  # 0 for none
         self.is_scripted = False  # whether a fault script has taken the place of the reconcilers
@@ -165,6 +172,7 @@ class SimulatedLog:
         self.members: dict[int, GroupMember] = {}  # the running members, by node id
         self.lagging: set[int] = set()  # nodes that receive no entries
         self._delivers = delivers  # returns whether two nodes are running, and the first one's messages reach the second
+        self._link_latency = link_latency  # returns the seconds that a slow link adds between two nodes
         self._states = [self.machine.state]
         self._clock = clock
         self._random = random  # source of delays
@@ -232,7 +240,7 @@ class SimulatedLog:
     def propose(self, member: GroupMember, data: bytes) -> Deferred[bytes]:
         """Deliver a proposal to the leader after a delay."""
         result: Deferred[bytes] = Deferred()
-        self._clock.schedule(self._latency(), self._decide, member, data, result)
+        self._clock.schedule(self._latency() + self._commit_latency(member), self._decide, member, data, result)
         return result
 
     def change_members(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
@@ -246,7 +254,7 @@ class SimulatedLog:
     def read(self, member: GroupMember) -> Deferred[None]:
         """Confirm that a node reaches the leader and has applied all entries."""
         read: Deferred[None] = Deferred()
-        self._clock.schedule(self._latency(), self._confirm, member, read)
+        self._clock.schedule(self._latency() + self._commit_latency(member), self._confirm, member, read)
         return read
 
     def _decide(self, member: GroupMember, data: bytes, result: Deferred[bytes]) -> None:
@@ -302,7 +310,7 @@ class SimulatedLog:
             self.leader = 0
 
     def _now_ms(self) -> int:
-        return int((EPOCH_SECONDS + self._clock.seconds()) * 1000)
+        return max(self.times_ms[-1], int((EPOCH_SECONDS + self._clock.seconds() + self.ahead) * 1000))
 
     def _record_entry(self) -> None:
         self.terms.append(self.term)
@@ -317,7 +325,8 @@ class SimulatedLog:
         if member.applied == self.last or node in self.lagging or not (self.leader and self._delivers(self.leader, node)):
             return
         if self.state.in_group(node):
-            self._clock.schedule(self._latency() if node != self.leader else 0.0, self._arrive, member, self.last)
+            delay = self._latency() + self._link_latency(self.leader, node) if node != self.leader else 0.0
+            self._clock.schedule(delay, self._arrive, member, self.last)
 
     def _arrive(self, member: GroupMember, upto: int) -> None:
         if self.members.get(member.node_id) is not member or not self.reaches(member.node_id, member.node_id):
@@ -368,6 +377,11 @@ class SimulatedLog:
 
     def _latency(self) -> float:
         return self._random.uniform(*_LATENCY_SECONDS)
+
+    def _commit_latency(self, member: GroupMember) -> float:
+        """Return what slow links add to a request: its way to the leader, and the leader's round trip to a majority."""
+        latencies = sorted(self._link_latency(self.leader, voter) for voter in self.configuration.voters)
+        return self._link_latency(member.node_id, self.leader) + 2 * latencies[len(latencies) // 2]
 
 
 def _resolve(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reply: bytes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet import error
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
-    from hypercache.testing.cluster.host import Host
+    from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.sim.clock import HeapClock
 
 _BUFFER_BYTES: Final = 128 * 1024
@@ -34,7 +35,7 @@ class ConnectionEnd:
 
     other: ConnectionEnd
 
-    def __init__(self, wires: Wires, host: Host, peer: Host) -> None:
+    def __init__(self, wires: Wires, host: Machine[Any], peer: Machine[Any]) -> None:
         self.host = host
         self.peer = peer
         self.protocol: Any = None  # the protocol that reads from this end
@@ -167,6 +168,7 @@ class Wires(Partitions):
         super().__init__()
         self.delay = 0.0005  # minimum latency in seconds
         self.jitter = 0.001  # maximum additional latency in seconds
+        self.slow: dict[tuple[int, int], float] = {}  # additional latency in seconds, by sender and receiver
         self.carried = 0  # number of segments sent
         self.ends: dict[ConnectionEnd, None] = {}  # all open ends
         self._clock = clock  # the true time
@@ -178,14 +180,26 @@ class Wires(Partitions):
             return
         self.carried += 1
         now = self._clock.seconds()
+        more += self.latency(end.host.number, end.peer.number)
         arrival = end.arrives_at(now + self.delay + self._random.random() * self.jitter + more)
         self._clock.schedule(arrival - now, end.other.arrive, data)
 
-    def connect(self, caller: Host, called: Host, factory: Any) -> Deferred[Any]:
+    def connect(self, caller: Machine[Any], called: Machine[Any], factory: Any) -> Deferred[Any]:
         """Open a connection. Fires with the protocol that the factory builds."""
         connected: Deferred[Any] = Deferred()
-        self._clock.schedule(self.delay * 2, self._connect, caller, called, factory, connected, caller.starts)
+        round_trip = 2 * (self.delay + self.latency(caller.number, called.number))
+        self._clock.schedule(round_trip, self._connect, caller, called, factory, connected, caller.starts)
         return connected
+
+    def slow_down(self, some: Iterable[int], others: Iterable[int], round_trip: float) -> None:
+        """Add ``round_trip`` seconds to the links between two groups, in place of any earlier addition."""
+        for one, other in product(some, others):
+            if one != other:
+                self.slow[one, other] = self.slow[other, one] = round_trip / 2
+
+    def latency(self, sender: int, receiver: int) -> float:
+        """Return what `slow_down` adds to one direction of a link, in seconds."""
+        return self.slow.get((sender, receiver), 0.0)
 
     def reset(self, one: int, other: int) -> None:
         """Reset the connections between two nodes. Both notice, and data in flight is lost."""
@@ -212,7 +226,7 @@ class Wires(Partitions):
             if not self.is_cut(end.host.number, end.peer.number):
                 end.retransmit()
 
-    def _connect(self, caller: Host, called: Host, factory: Any, connected: Deferred[Any], start: int) -> None:
+    def _connect(self, caller: Machine[Any], called: Machine[Any], factory: Any, connected: Deferred[Any], start: int) -> None:
         if connected.called or caller.starts != start or not caller.alive:
             return
         there_and_back = (caller.number, called.number), (called.number, caller.number)
@@ -240,7 +254,7 @@ def _failure(reason: Exception) -> Any:
     return Failure(reason)  # type: ignore[no-untyped-call]
 
 
-def _fail(caller: Host, start: int, connected: Deferred[Any], reason: Exception) -> None:
+def _fail(caller: Machine[Any], start: int, connected: Deferred[Any], reason: Exception) -> None:
     if caller.starts == start and not connected.called:
         caller.call_soon(_errback, connected, reason)
 
@@ -254,7 +268,7 @@ def _errback(connected: Deferred[Any], reason: Exception) -> None:
 class Endpoint:
     """Client endpoint on the simulated network. ``called`` returns the target host, or None for an unknown address."""
 
-    def __init__(self, wires: Wires, caller: Host, called: Callable[[], Host | None]) -> None:
+    def __init__(self, wires: Wires, caller: Machine[Any], called: Callable[[], Machine[Any] | None]) -> None:
         self._wires = wires
         self._caller = caller
         self._called = called

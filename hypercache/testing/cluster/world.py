@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
 
 from msgspec.structs import replace
 from twisted.python.failure import Failure
@@ -17,11 +18,15 @@ from hypercache.plugin_loader import Plugins
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.ring import SlotTable
 from hypercache.store import DEFAULT_STORE
-from hypercache.testing.cluster.host import Host
+from hypercache.testing.cluster.host import Host, ProxyHost
+from hypercache.testing.cluster.machine import Machine
 from hypercache.testing.cluster.raft_log import SimulatedLog
 from hypercache.testing.cluster.wires import Wires
 from hypercache.testing.sim.clock import HeapClock
 from hypercache.wire import Capability
+
+FIRST_PROXY: Final = 101
+"""The node id of the first proxy."""
 
 
 class World:
@@ -43,21 +48,28 @@ class World:
         self.seed = seed
         self.random = random.Random(seed)
         self.clock = HeapClock(1000.0)  # the true time
-        self.settings = load_settings(overrides=overrides)
+        self._overrides = tuple(overrides)
+        self.settings = load_settings(overrides=self._overrides)
         self.wires = Wires(self.clock, self.random)
-        self.log = SimulatedLog(self.clock, self.random, self._delivers)
+        self.log = SimulatedLog(self.clock, self.random, self._delivers, self.wires.latency)
         self.leaving: set[int] = set()
         self.stalled: set[tuple[int, int, str]] = set()  # the sender, receiver and kind of quorum requests that are held back
         self.loss = self.duplication = 0.0  # the probabilities that a quorum request is dropped, and that it arrives twice
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
-        # The machines, by the ids of their nodes.
+        # The machines of the nodes and of the proxies, by their node ids.
         self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, 1)}
+        self.proxies: dict[int, ProxyHost] = {}
         self._table: SlotTable | None = None
         self._table_of: object = None
         self.founders = {number: _founder(self.hosts[number], vnodes, self.settings) for number, vnodes in enumerate(weights, 1)}
         level = self.settings.cluster.max_feature_level or FEATURE_LEVEL
         self.log.found(list(self.founders.values()), self.settings.replication.replicas, level)
         self.founded = self.log.last  # the last entry before the nodes first start
+
+    @property
+    def machines(self) -> dict[int, Machine[Any]]:
+        """The machines of the nodes and of the proxies together."""
+        return {**self.hosts, **self.proxies}
 
     def start(self) -> None:
         """Start all founders."""
@@ -73,20 +85,28 @@ class World:
         host.start()
         return host
 
-    def host_at(self, address: str) -> Host | None:
-        """Return the machine with an address."""
-        return next((host for host in self.hosts.values() if host.address.startswith(f"{address}:")), None)
+    def add_proxy(self, *overrides: str, ahead: float = 0.0) -> ProxyHost:
+        """Start a new proxy that joins the nodes. ``overrides`` are its own settings."""
+        number = FIRST_PROXY + len(self.proxies)
+        host = self.proxies[number] = ProxyHost(self, number, ahead, overrides)
+        host.start()
+        return host
 
-    def settings_of(self, host: Host) -> Settings:
-        """Return a node's settings. A joining node gets the others' addresses."""
-        cluster = self.settings.cluster
+    def host_at(self, address: str) -> Machine[Any] | None:
+        """Return the machine with an address."""
+        return next((host for host in self.machines.values() if host.address.startswith(f"{address}:")), None)
+
+    def settings_of(self, host: Machine[Any]) -> Settings:
+        """Return the settings of a node or a proxy. One that joins gets the addresses of the nodes."""
+        settings = load_settings(overrides=(*self._overrides, *host.overrides)) if isinstance(host, ProxyHost) else self.settings
+        cluster = settings.cluster
         if host.is_upgraded:
             cluster = replace(cluster, max_feature_level=0)
         if host.number not in self.founders:
             cluster = replace(
                 cluster, join=tuple(each.address for each in self.hosts.values() if each is not host and not each.left)
             )
-        return replace(self.settings, cluster=cluster)
+        return replace(settings, cluster=cluster)
 
     def table(self) -> SlotTable:
         """Return the slot table of the default store in the latest committed state."""
@@ -98,11 +118,25 @@ class World:
             self._table_of, self._table = (state.ring, state.layout), table
         return self._table
 
-    def shut_down_removed(self, host: Host) -> None:
-        """Shut down a removed node gracefully."""
+    def shut_down_removed(self, host: Machine[Any]) -> None:
+        """Shut down a removed node or proxy gracefully."""
         self.trace(f"node {host.number} has left")
         host.left = True
         host.stop(durable=False)
+
+    def step_clocks(self, seconds: float, within: float = 0.0) -> None:
+        """Move all wall clocks forward, or back if ``seconds`` is negative. Each steps at a random time ``within`` seconds."""
+
+        def step(machine: Machine[Any]) -> None:
+            machine.ahead += seconds
+
+        self.trace(f"all clocks step by {seconds:+g} s within {within:g} s")
+        self.log.ahead += seconds
+        for machine in self.machines.values():
+            if within:
+                self.clock.schedule(self.random.uniform(0.0, within), step, machine)
+            else:
+                step(machine)
 
     def fail(self, failure: Failure) -> None:
         """End the run with an error that a Deferred would swallow."""
