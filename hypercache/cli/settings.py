@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,7 +12,9 @@ import msgspec
 
 from hypercache.cli.paths import HomePath
 from hypercache.config import Reading, as_toml, read_settings
+from hypercache.config.sections import masked_settings, secret_names
 from hypercache.errors import ConfigurationError
+from hypercache.masking import masked_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,6 +22,13 @@ if TYPE_CHECKING:
 _SETTINGS_OPTIONS: Final = (
     click.option("--config", "file", type=HomePath(), help="TOML file with the settings. [default: $HYPERCACHE_CONFIG]"),
     click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override a setting."),
+)
+_MASK_OPTION: Final = click.option(
+    "--mask-secrets/--no-mask-secrets",
+    "masks",
+    default=None,
+    callback=lambda _context, _option, masks: sys.stdout.isatty() if masks is None else masks,
+    help="Replace passwords and other secrets by (redacted). [default: on a terminal]",
 )
 
 
@@ -76,20 +86,23 @@ def validate(file: str, role: str) -> None:
 @config.command()
 @settings_options
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
-def show(file: str | None, overrides: tuple[str, ...], as_json: bool) -> None:
+@_MASK_OPTION
+def show(file: str | None, overrides: tuple[str, ...], as_json: bool, masks: bool = False) -> None:
     """Show the effective settings and their origin."""
     reading = read(file, overrides)
+    settings = masked_settings(reading.settings) if masks else reading.settings
     if as_json:
-        click.echo(msgspec.json.format(msgspec.json.encode(reading.settings)).decode())
+        click.echo(msgspec.json.format(msgspec.json.encode(settings)).decode())
     else:
-        click.echo(as_toml(reading.settings, reading.origins), nl=False)
+        click.echo(as_toml(settings, reading.origins), nl=False)
 
 
 @config.command()
 @click.argument("file", type=HomePath(path_type=Path))
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
 @click.option("--users", type=HomePath(), help="Write the user lines to this new file, and use it as resp.users_file.")
-def convert(file: Path, users: str | None, as_json: bool) -> None:
+@_MASK_OPTION
+def convert(file: Path, users: str | None, as_json: bool, masks: bool = False) -> None:
     """Print the settings that correspond to a redis.conf or valkey.conf.
 
     Directives without a counterpart are listed at the end, and counted on standard error.
@@ -103,6 +116,10 @@ def convert(file: Path, users: str | None, as_json: bool) -> None:
         raise click.ClickException(str(error)) from None
     except OSError as error:
         raise click.ClickException(f"{error.filename}: {error.strerror}") from None
+    if masks:
+        result.settings.update(
+            {name: masked_value(each, is_secret=name in secret_names()) for name, each in result.settings.items()}
+        )
     if as_json:
         click.echo(
             msgspec.json.format(msgspec.json.encode({"settings": result.settings, "not_converted": result.remarks})).decode()

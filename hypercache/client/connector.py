@@ -17,6 +17,7 @@ from twisted.internet.protocol import Factory
 from hypercache.client.connection import Connection
 from hypercache.client.servers import Address, display_address
 from hypercache.errors import CommandError, LinkLostError, UnreachableError
+from hypercache.masking import masked_repr
 from hypercache.net.reactor.direct_send import direct
 
 if TYPE_CHECKING:
@@ -35,6 +36,9 @@ class Handshake(msgspec.Struct, frozen=True):
     password: str = ""  # empty for none
     database: int | str = 0  # database number or store name
     name: str = ""  # client name for CLIENT LIST; empty for none
+
+    def __repr__(self) -> str:
+        return masked_repr(self, ("password",))
 
     def requests(self, *, tracks: bool) -> list[tuple[str | int, ...]]:
         """Return the handshake commands. ``tracks`` enables CLIENT TRACKING."""

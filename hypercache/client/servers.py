@@ -9,6 +9,7 @@ import msgspec
 
 from hypercache.config.saved_text import at_home
 from hypercache.errors import ConfigurationError
+from hypercache.masking import masked_repr
 from hypercache.net.addresses import format_address, parse_address
 
 DEFAULT_PORT: Final = 6379
@@ -28,6 +29,9 @@ class Servers(msgspec.Struct, frozen=True):
     user: str | None = None
     password: str | None = None
     database: int | str | None = None
+
+    def __repr__(self) -> str:
+        return masked_repr(self, ("password",))
 
 
 def display_address(address: Address) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from operator import attrgetter
 from pathlib import PurePath
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
@@ -17,6 +18,7 @@ from hypercache.config.sections import Settings, secret_names, setting_names
 from hypercache.config.toml import statements
 from hypercache.config.values import refuse, typed
 from hypercache.errors import ConfigurationError
+from hypercache.masking import masked_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -34,6 +36,7 @@ _KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT
 
 _MIN_SIMILARITY: Final = 0.8
 _IN_FILE, _IN_ENVIRONMENT, _OPTION = range(3)
+_NAME: Final = re.compile(r"\s*[\w.-]*\s*")
 _SETTING: Final = re.compile(r"\b[a-z_]+\.[a-z_]+\b")
 
 
@@ -55,7 +58,11 @@ class Reading(msgspec.Struct, frozen=True):
     remarks: tuple[str, ...] = ()  # warnings that do not prevent a start
 
     def placed(self, fault: str) -> str:
-        """Prefix a later error with the origin of the first setting that it names, or of another one in that section."""
+        """Prefix a later error with the origin of the first setting that it names, or of another one in that section.
+
+        Secrets in the values that it quotes are masked.
+        """
+        fault = masked_in(fault, (attrgetter(name)(self.settings) for name in setting_names()))
         named = names_in(fault)
         sections = tuple(f"{name.partition('.')[0]}." for name in named)
         near = [name for name in self.origins if name.startswith(sections)]
@@ -177,10 +184,13 @@ class _Collector:
         """Add ``section.key=value`` overrides."""
         for override in overrides:
             name, equals, value = override.partition("=")
-            if equals:
+            if equals and _NAME.fullmatch(name):
                 self.add(name.strip().lower().replace("-", "_"), Written(value.strip(), place, _OPTION))
             else:
-                self._errors.append(f"{override!r} is not an override; write section.key=value")
+                # What follows the name may be a secret.
+                name = _NAME.match(override)[0]  # type: ignore[index]
+                shown = override if name == override else f"{name}…"
+                self._errors.append(f"{shown!r} is not an override; write section.key=value")
 
     def settled(self) -> Reading:
         for name in secret_names():
@@ -221,6 +231,7 @@ class _Collector:
             self._written[name] = Written(secret, in_file.place, in_file.rank)
 
     def _add_error(self, place: str, reason: str, name: str = "") -> None:
+        reason = masked_in(reason, (each.value for each in self._written.values()))
         self._errors.append(f"{place}: {reason}" if place else reason)
         self._misread.update((name, *names_in(reason)))
 

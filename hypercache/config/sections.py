@@ -11,6 +11,7 @@ import msgspec
 from hypercache import limits
 from hypercache.config.bounds import Spec
 from hypercache.former_names.orders import FormerOrders
+from hypercache.masking import masked_repr, masked_value
 from hypercache.releases import FEATURE_LEVEL_MAX
 
 if TYPE_CHECKING:
@@ -21,6 +22,14 @@ _INT_MAX: Final = (1 << 31) - 1
 
 class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True, metaclass=FormerOrders):
     """A new field comes last, because programs may pass the others by position."""
+
+    def __repr__(self) -> str:
+        return masked_repr(self, _secret_keys(type(self)))
+
+
+def _secret_keys(section: type) -> frozenset[str]:
+    hints = get_type_hints(section, include_extras=True)
+    return frozenset(key for key, hint in hints.items() if getattr(hint, "__metadata__", (Spec(),))[0].secret)
 
 
 class NodeSettings(_Section, frozen=True):
@@ -342,3 +351,12 @@ def setting_specs() -> Mapping[str, Spec]:
 def secret_names() -> list[str]:
     """Return the settings whose values are never shown."""
     return [name for name, spec in setting_specs().items() if spec.secret]
+
+
+def masked_settings(settings: Settings) -> Settings:
+    """Return the settings for display, with their secrets masked."""
+    sections = msgspec.structs.asdict(settings)
+    for name, section in sections.items():
+        values, secrets = msgspec.structs.asdict(section), _secret_keys(type(section))
+        sections[name] = type(section)(**{key: masked_value(value, is_secret=key in secrets) for key, value in values.items()})
+    return Settings(**sections)

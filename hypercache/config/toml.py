@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.config.sections import secret_names
+from hypercache.config.sections import secret_names, setting_names
+from hypercache.masking import masked
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -21,6 +22,7 @@ _LINE: Final = re.compile(r"\(at line ([0-9]+), column [0-9]+\)$")
 
 _STATEMENT_START: Final = re.compile(r"\s*(\[[\w\s.'\"-]+\]|['\"]?[\w.-]+['\"]?\s*=)")
 _PLAIN: Final = re.compile(r"\s*([\w.-]+)\s*[=:]\s*(.*?)\s*(?:\s#.*)?")
+_NAME_AND_REST: Final = re.compile(r"\s*(['\"]?[\w.-]+['\"]?)(\s*[=:]?\s*)(.*?)\s*")
 _QUOTES: Final = "\"'`´“”„‘’‚«»"
 
 
@@ -135,12 +137,17 @@ def _normalized(name: str) -> str:
 
 def _redacted(line: str) -> str:
     """Return a line for an error message, with any secret hidden."""
-    name = line.partition("=")[0].strip()
-    return f"{name} = …" if _is_secret(name) else repr(line.strip())
+    match = _NAME_AND_REST.fullmatch(line)
+    if match is None or not match[3] or not _may_be_secret(match[1], match[3]):
+        return repr(line.strip())
+    return f"{match[1]} = …" if "=" in match[2] else repr(f"{match[1]}{match[2]}…")
 
 
-def _is_secret(name: str) -> bool:
-    return _normalized(name).rpartition(".")[2] in {secret.rpartition(".")[2] for secret in secret_names()}
+def _may_be_secret(name: str, value: str) -> bool:
+    """Return False only for a known setting without a secret. An unknown name may be a misspelled one, or a plug-in's."""
+    key, value = _normalized(name.strip(_QUOTES)).rpartition(".")[2], value.strip("[" + _QUOTES)
+    names = [each for each in setting_names() if each.endswith(f".{key}")]
+    return not names or not set(names).isdisjoint(secret_names()) or masked(value) != value or ("://" in value and "@" in value)
 
 
 def _quoting_hint(line: str) -> str:
@@ -149,7 +156,7 @@ def _quoting_hint(line: str) -> str:
     if match is None:
         return ""
     name, value = match[1], match[2].strip(_QUOTES)
-    if _is_secret(name):
+    if _may_be_secret(name, value):
         return f'; did you mean {name} = "…"?'
     for candidate in (value.lower(), json.dumps(value, ensure_ascii=False)):
         try:

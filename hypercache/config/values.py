@@ -15,6 +15,7 @@ from hypercache.config.saved_text import at_home
 from hypercache.config.sections import secret_names, setting_specs
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES
+from hypercache.masking import MASK, masked_value
 
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 _QUANTITY: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)")
@@ -56,7 +57,7 @@ def typed(name: str, kind: Any, value: Any) -> Any:
 
 def refuse(name: str, value: Any, reason: str) -> NoReturn:
     """Raise a ConfigurationError for a setting. The value of a secret is hidden."""
-    shown = "…" if name in secret_names() else repr(value)
+    shown = "…" if name in secret_names() else repr(masked_value(value))
     if len(shown) > _SHOWN_CHARACTERS:
         shown = f"{shown[:_SHOWN_CHARACTERS]}…"
     raise ConfigurationError(f"{name} = {shown}: {reason}")
@@ -69,6 +70,8 @@ def _string(name: str, value: Any) -> str:
         value = str(value)
     if not isinstance(value, str):
         refuse(name, value, "must be a quoted string")
+    if spec.secret and value == MASK:
+        refuse(name, value, "is a mask, not the secret; print the settings with --no-mask-secrets")
     if spec.choices:
         return choose(name, value, {each: each for each in spec.choices})
     if spec.path:

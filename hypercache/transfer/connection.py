@@ -15,6 +15,7 @@ from hiredis import ReplyError as ReplyError
 from hypercache.client.servers import display_address, parse_servers
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES, TRANSFER_TIMEOUT_SECONDS
+from hypercache.masking import masked_repr
 from hypercache.transfer.port_probe import CLIENT_PORT, explain_failure
 
 if TYPE_CHECKING:
@@ -50,6 +51,9 @@ class Server(msgspec.Struct, frozen=True):
     password: str | None = None  # used if the URL has none
     server_name: str | None = None  # the name that the server's certificate must have; by default the host
     tls: bool = False
+
+    def __repr__(self) -> str:
+        return masked_repr(self, ("password",))
 
     @property
     def has_tls_options(self) -> bool:

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from hypercache.errors import SignatureError
 from hypercache.limits import HEADER_BYTES, SIGNATURE_BYTES
+from hypercache.masking import masked_repr
 from hypercache.wire.header import EXTENDED_VERSION, frame
 
 DIALLER: Final = 0
@@ -38,6 +39,9 @@ class SessionKeys(msgspec.Struct, frozen=True):
     listener: bytes
     auth: bytes
     transcript: bytes
+
+    def __repr__(self) -> str:
+        return masked_repr(self, ("dialler", "listener", "auth"))
 
 
 def derive_keys(shared_key: bytes, dialler_nonce: bytes, listener_nonce: bytes, hello: bytes, hello_reply: bytes) -> SessionKeys:

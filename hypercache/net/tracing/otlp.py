@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import re
 import threading
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -19,6 +21,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import TRACE_BATCH_MAX_COUNT, TRACE_FLUSH_SECONDS, TRACE_SPANS_MAX_COUNT
+from hypercache.masking import MASK, masked
 from hypercache.version import __version__
 from hypercache.wire.tracing import parent_span_id, span_id, trace_id
 
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
 _log = Logger()
 _SAMPLED: Final = TraceFlags(TraceFlags.SAMPLED)
 _NAME: Final = "hypercache"
+_URL_OPTIONS: Final = re.compile(r"(?<=\?)\S*=\S+")
 
 
 class _GivenIds(IdGenerator):
@@ -43,6 +47,12 @@ class _GivenIds(IdGenerator):
         return self.span_id
 
 
+def _mask_url_options(record: logging.LogRecord) -> bool:
+    """Filter the SDK's log, which quotes the options of a URL that it cannot reach. They may contain a token."""
+    record.msg, record.args = _URL_OPTIONS.sub(MASK, record.getMessage()), None
+    return True
+
+
 class OTLPExporter:
     """Passes spans to the SDK, which sends them from its own thread.
 
@@ -55,7 +65,8 @@ class OTLPExporter:
     ) -> None:
         parts = urlsplit(endpoint)
         if endpoint and not (parts.scheme in ("http", "https") and parts.hostname):
-            raise ConfigurationError(f"tracing.endpoint = {endpoint!r} is not a URL; write http://HOST:4318/v1/traces")
+            raise ConfigurationError(f"tracing.endpoint = {masked(endpoint)!r} is not a URL; write http://HOST:4318/v1/traces")
+        logging.getLogger(OTLPSpanExporter.__module__).addFilter(_mask_url_options)
         self._endpoint = endpoint
         self._reactor = reactor
         self._sender = sender  # sends batches, in the SDK's thread; None for OTLP over HTTP

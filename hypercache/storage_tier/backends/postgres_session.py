@@ -131,7 +131,13 @@ class Session:
             "keepalives_idle": max(int(seconds), 1),
             "tcp_user_timeout": int(seconds * 1000),
         }
-        given = psycopg.conninfo.conninfo_to_dict(self._url)
+        try:
+            given = psycopg.conninfo.conninfo_to_dict(self._url)
+        except psycopg.ProgrammingError as error:
+            # libpq quotes the URL or a part of it, which may be the password. The name of an unknown option is safe.
+            reason = str(error).strip()
+            reason = reason if reason.startswith("invalid URI query parameter") else reason.partition(': "')[0]
+            raise BackendRefusedError(f"postgres: storage.url is invalid: {reason}") from None
         # Receive text as str whatever the database encoding is.
         options: Any = defaults | given | {"client_encoding": "UTF8"}
         self._checked_at = time.monotonic()

@@ -1,0 +1,65 @@
+"""Masks secrets in what people see: settings, error messages and representations of objects."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable
+
+    import msgspec
+
+MASK: Final = "(redacted)"
+
+_SCHEME: Final = re.compile(r"\s*[A-Za-z][\w+.-]*://")
+_OPTION_VALUE: Final = re.compile(r"(?<==)[^&]+")
+_NOT_A_LOGIN: Final = re.compile(r"\s*(?:[A-Za-z]:\\|(?:unix|ssl|tls|tcp6?|systemd):(?!//))")
+"""The start of a Windows path or a Twisted endpoint, which may have a colon and an @ too."""
+
+
+def masked(text: str) -> str:
+    """Return a value without the secrets that its form reveals: a URL's password and options, or a private key."""
+    if "PRIVATE KEY-----" in text:
+        return MASK
+    scheme = _SCHEME.match(text)
+    start = scheme.end() if scheme else 0
+    # A password may contain any character, so it ends at the last @.
+    login, at, location = text[start:].rpartition("@")
+    user, colon, _ = login.partition(":")
+    if not scheme and (not colon or "/" in user or _NOT_A_LOGIN.match(text)):
+        return text
+    if "=" in login.partition("?")[2]:
+        # The @ may be in an option, whose value then goes on after it.
+        return text[:start] + MASK
+    location, mark, options = location.partition("?")
+    # A login without a colon may be a token.
+    login = f"{user}:{MASK}" if colon else MASK if at else ""
+    return f"{text[:start]}{login}{at}{location}{mark}{_OPTION_VALUE.sub(MASK, options)}"
+
+
+def masked_value(value: Any, *, is_secret: bool = False) -> Any:
+    """Return a setting's value for display. An empty secret stays empty, which shows that it is not set."""
+    if is_secret:
+        return MASK if value else value
+    if isinstance(value, list | tuple):
+        return type(value)(map(masked_value, value))
+    return masked(value) if isinstance(value, str) else value
+
+
+def masked_in(message: str, values: Iterable[Any]) -> str:
+    """Return a message with `masked` applied to each of the values that it quotes. A value may be a list."""
+    for value in values:
+        if isinstance(value, list | tuple):
+            message = masked_in(message, value)
+        elif isinstance(value, str) and (shown := masked(value)) != value:
+            message = message.replace(repr(value), repr(shown)).replace(value.strip(), shown.strip())
+    return message
+
+
+def masked_repr(struct: msgspec.Struct, secret_fields: Container[str]) -> str:
+    """Return the representation of a struct without its secrets."""
+    fields = (
+        f"{name}={masked_value(getattr(struct, name), is_secret=name in secret_fields)!r}" for name in struct.__struct_fields__
+    )
+    return f"{type(struct).__name__}({', '.join(fields)})"
