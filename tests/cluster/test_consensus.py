@@ -6,12 +6,12 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from hypercache.cluster_state.commands import CreateStore, proposal
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import ConfigurationError
-from hypercache.limits import LEAVE_DRAIN_SECONDS
+from hypercache.limits import LEAVE_DRAIN_SECONDS, RAFT_APPEND_MAX_BYTES
 from hypercache.wire import NodeType, Status
 from hypercache.wire.messages import HashRingUpdate, NodeJoinRequest, NodeJoinResponse
 from tests.cluster.network import connect_raw
@@ -350,3 +350,47 @@ def test_a_member_that_leaves_keeps_its_links_and_the_log_until_its_clients_are_
     if finishes:
         draining[0].callback(None)
     net.until(lambda: all(node_id not in node.cluster_state.members for node in nodes[:2]), 2 if finishes else LEAVE_DRAIN_SECONDS)
+
+
+@pytest.mark.parametrize("is_alive", [True, False])
+def test_removed_node_rejoins_with_its_id_and_an_empty_directory(net: Network, is_alive: bool) -> None:
+    nodes = cluster(net, 3)
+    old = next(node for node in nodes if not node.leads)
+    others, node_id = [node for node in nodes if node is not old], old.identity.node_id
+    if not is_alive:
+        old.kill()
+    others[0].control.admission.leave(node_id)
+    net.until(lambda: (old.left or not is_alive) and others[0].cluster_state.has_left(node_id), 30)
+    if is_alive:
+        old.kill()
+    shutil.rmtree(net.directory / f"node{old.number}")
+    # The second start replays the same log.
+    for _ in range(2):
+        new = net.node(old.number, join=(others[0],), node_id=node_id)
+        drained: list[None] = []
+        new.control.drain_clients = lambda drained=drained: succeed(drained.append(None))
+        settle(net, [*others, new])
+        assert (new.left, drained) == (False, [])
+        new.kill()
+    new = net.node(old.number, node_id=node_id)
+    settle(net, [*others, new])
+    others[0].control.admission.leave(node_id)
+    net.until(lambda: new.left, 30)
+
+
+def test_new_node_replays_the_removal_of_a_leader_that_has_rejoined(net: Network) -> None:
+    first, old = cluster(net, 2)
+    node_id = old.identity.node_id
+    first.control.admission.leave(node_id)
+    net.until(lambda: old.left and first.cluster_state.has_left(node_id), 30)
+    old.kill()
+    shutil.rmtree(net.directory / "node2")
+    # More than one AppendEntries lies between the removal and the return.
+    for _ in range(5):
+        responses = outcome_of(first.control.propose(proposal(CreateStore("x" * (RAFT_APPEND_MAX_BYTES // 2), "async"))))
+        net.until(lambda responses=responses: responses)
+    leader = net.node(2, join=(first,), node_id=node_id)
+    net.until(lambda: node_id in leader.cluster_state.voters and len(first.cluster_state.voters) == 2, 30)
+    first.control.resign()
+    net.until(lambda: leader.leads)
+    settle(net, [first, leader, net.node(3, join=(leader,))])

@@ -14,6 +14,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster.control.boot_barrier import BootBarrier
 from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.control.departure import Departure
 from hypercache.cluster.control.leader_log import LeaderLog
 from hypercache.cluster.control.raft_stats import group_status
 from hypercache.cluster.control.reconciler import Reconciler
@@ -30,7 +31,7 @@ from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.members import former_selves
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
-from hypercache.cluster_state.state import MemberState, Sharding, format_node
+from hypercache.cluster_state.state import Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
@@ -119,6 +120,9 @@ class ControlPlane:
         self._journals = journals  # write queues for the log and for snapshots
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
+        self._departure = Departure(
+            identity.node_id, lambda: self.state, self.read, clock, drain=self._drain, end=self.end_membership
+        )
         self._state_pusher = StatePusher(lambda: self.state, self._member_links, clock)
         self.boot_barrier = BootBarrier(identity, lambda: self.state, self._member_links, clock)
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
@@ -219,6 +223,7 @@ class ControlPlane:
             self._replacing.cancel()
         self._end_founding_wait()
         self._state_pusher.stop()
+        self._departure.stop()
         self.boot_barrier.stop()
         if self._reconciler is not None:
             self._reconciler.stop()
@@ -474,12 +479,8 @@ class ControlPlane:
         self._changed()
         self.admission.settle(state)
         self.boot_barrier.changed()
-        own = self._identity.node_id
-        if state.has_left(own):
-            self.end_membership()
-        elif own in state.members and state.members[own].state is MemberState.LEAVING and not state.in_ring(own):
-            self._drain()
-        elif self._settings.node.replace_former_self and self._replacing is None:
+        self._departure.check()
+        if self._settings.node.replace_former_self and self._replacing is None:
             self._replacing = self._clock.callLater(0, self._remove_former_selves)
 
     def _remove_former_selves(self) -> None:

@@ -242,7 +242,7 @@ class Membership:
         refusal = self._compare_history(link) or self._incompatibility(link)
         if refusal is not None:
             return refusal
-        if link.dialled and self.authority is not None and self.authority.state.has_left(link.node_id):
+        if link.dialled and self._has_left(link.node_id):
             # After `hypercache recover` it would accept a join request, because its own state still lists this node.
             return "it was removed from the cluster"
         incumbent = self._members.get(link.node_id)
@@ -250,6 +250,11 @@ class Membership:
             return None
         # Keep a duplicate process's inbound link, so that the response to its join request can notify it.
         return None if are_duplicates(link, incumbent.link) and not link.dialled else _DUPLICATE
+
+    def _has_left(self, node_id: int) -> bool:
+        """Return True if a node was removed. Until a new member has replayed its own admission, that node may have rejoined."""
+        state = None if self.authority is None else self.authority.state
+        return state is not None and state.has_left(node_id) and self.identity.node_id in state.members
 
     def join_requested(
         self, link: PeerLink, request: NodeJoinRequest
@@ -372,7 +377,7 @@ class Membership:
         """Make a link's peer a member. ``link.node_id`` must be set. The peer's Hello overrides the address and the role."""
         if not link.connected_now:
             return
-        if self.authority is not None and self.authority.state.has_left(link.node_id):
+        if self._has_left(link.node_id):
             link.lose("it was removed from the cluster")
             return
         if refusal := self._refuse_old_release(link):
