@@ -67,7 +67,7 @@ DIFFERENCES = {
     "object|freq": "needs an LFU policy, as in Redis",
     "publish": "reaches and counts the subscribers on all nodes. "
     "One client's messages [keep their order](../guide/clients.md#order-of-messages). "
-    "It refuses the channels of [Sentinel's events](../guide/high-availability.md#sentinel)",
+    "It refuses a message that would pass for one of [Sentinel's events](../guide/high-availability.md#sentinel)",
     "role": "returns master, because every node accepts writes, [except to Sentinel clients](../guide/high-availability.md#roles)",
     "scan": "cursors are valid on any node, except in `raft` stores",
     "script|debug": "accepts only NO; there is no debugger",

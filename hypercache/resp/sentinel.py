@@ -16,8 +16,10 @@ from hypercache.limits import (
     SENTINEL_ALIASES_MAX_COUNT,
     SENTINEL_REFERRAL_SECONDS,
     SENTINEL_REFERRALS_MAX_COUNT,
+    SENTINEL_SHARE_SECONDS,
     STORE_NAME_MAX_BYTES,
 )
+from hypercache.listeners import Listeners
 from hypercache.resp.metadata.traits import DISCOVERY
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.resp.sentinel_events import EVENT_CHANNELS, MasterState, events
@@ -114,7 +116,9 @@ class Sentinel:
         self.no_quorum_reason = no_quorum_reason  # returns why CKQUORUM fails even with a majority; empty if it does not
         self._channels = channels
         self._keyspace = keyspace
-        self._aliases: dict[str, None] = {}  # the other names that clients have used for the default store, oldest first
+        # The names that clients have used on any node, oldest first, each with when it was shared, in Unix milliseconds.
+        self._aliases: dict[str, int] = {}
+        self.name_used: Listeners[[str]] = Listeners()  # notified of a name that the other nodes may not know
         self._announced: dict[str, MasterState] = {}  # by store
         # By client host and store: when the current series of referrals began and when it expires, in Unix milliseconds.
         self._referrals: dict[tuple[str, str], tuple[int, int]] = {}
@@ -130,13 +134,31 @@ class Sentinel:
         named = () if self.cluster is None else self.cluster.stores()
         return next((each for each in (name, self._keyspace.mapped.get(0, "")) if each in named), DEFAULT)
 
+    @property
+    def used_names(self) -> list[str]:
+        """The names that clients have used, oldest first. It is empty only if no client has asked for a master."""
+        return list(self._aliases) or [DEFAULT] * self._channels.has_sentinel_clients
+
     def remember(self, name: str) -> None:
-        """Include a name that a client has used in future events, because clients ignore events for other names."""
-        if self.store_of(name) != name and MASTER_NAME.fullmatch(name):
-            self._aliases.pop(name, None)
-            self._aliases[name] = None
-            if len(self._aliases) > SENTINEL_ALIASES_MAX_COUNT:
-                del self._aliases[next(iter(self._aliases))]
+        """Include a name that a client has used in the events of all nodes, because clients ignore events for other names."""
+        is_first, shared_ms = not self._channels.has_sentinel_clients, self._aliases.get(name)
+        # Sharing it again keeps a name that is in use from being dropped on the other nodes.
+        is_due = shared_ms is None or not 0 <= self._keyspace.now_ms - shared_ms < SENTINEL_SHARE_SECONDS * 1000
+        if self.learn(name, None if is_due else shared_ms) and is_due:
+            self.name_used(name)
+        elif is_first:
+            self.name_used(DEFAULT)
+
+    def learn(self, name: str, shared_ms: int | None = None) -> bool:
+        """Include a name in this node's events. Return False if it is a store's, which they have anyway, or does not fit."""
+        self._channels.has_sentinel_clients = True
+        if self.store_of(name) == name or not MASTER_NAME.fullmatch(name):
+            return False
+        self._aliases.pop(name, None)
+        self._aliases[name] = self._keyspace.now_ms if shared_ms is None else shared_ms
+        if len(self._aliases) > SENTINEL_ALIASES_MAX_COUNT:
+            del self._aliases[next(iter(self._aliases))]
+        return True
 
     # Events
 

@@ -6,6 +6,7 @@ Clients need different ones. ioredis, Jedis and go-redis follow ``+switch-master
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -24,9 +25,18 @@ EVENT_CHANNELS: Final = frozenset(
     +reboot +reset-master +elected-leader +new-epoch +role-change +convert-to-slave +slave-reconf-done +replica-reconf-done
     """.split()
 )
-"""The channels that a node publishes on, then the others that Sentinel clients act on. Clients cannot publish on any of them."""
+"""The channels that a node publishes on, then the others that Sentinel clients act on."""
 
-RESERVED_CHANNEL: Final = "ERR this channel is reserved for Sentinel events"
+RESERVED_CHANNEL: Final = "ERR this channel is reserved for Sentinel events, and a Sentinel client would act on this message"
+
+_SWITCH: Final = re.compile(rb"(?:[^ ]* ){4}\+?\d")
+"""``name old-host old-port host port``. Clients connect to the last two."""
+_INSTANCE: Final = re.compile(rb"(?:master|slave|replica|sentinel) (?:[^ ]* ){2}\+?\d")
+"""``type name host port``, with which the other events begin."""
+_PARSED: Final = re.compile(rb"(?:master|slave|sentinel)(?: |\Z)")
+"""rueidis and Lettuce take a message with such a first word for an event. Lettuce also looks for ``@ name`` anywhere in it."""
+_UNPARSED_CHANNELS: Final = (SWITCH_MASTER, b"+sentinel")
+"""ioredis disconnects at any message on the first. rueidis takes any on the second for an address, and panics if it is short."""
 
 
 @dataclass(frozen=True)
@@ -70,6 +80,18 @@ def events(name: str, before: MasterState, after: MasterState, own_id: int, quor
             yield b"+slave", _replica(node, name, new)
             if not node.is_up:
                 yield b"+sdown", _replica(node, name, new)
+
+
+def is_event(channel: bytes, message: bytes, *, has_clients: bool) -> bool:
+    """Return True if a Sentinel client would act on a message, so that no client may publish it.
+
+    That is any message in the format of an event. Clients parse loosely, so it is more if the cluster ``has_clients`` of Sentinel.
+    """
+    if channel not in EVENT_CHANNELS:
+        return False
+    if has_clients and (channel in _UNPARSED_CHANNELS or _PARSED.match(message) or b"@ " in message):
+        return True
+    return bool((_SWITCH if channel == SWITCH_MASTER else _INSTANCE).match(message))
 
 
 def label(node: Instance) -> str:

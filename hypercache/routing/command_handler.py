@@ -13,7 +13,7 @@ from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES, REPLY_DE
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
-from hypercache.resp.commands.cluster.referral import referral
+from hypercache.resp.commands.cluster.referral import master_names, referral
 from hypercache.resp.execution.failover import REPLACED_MEANWHILE
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
@@ -69,7 +69,7 @@ class CommandHandler(CommandFastPath):
         self._server = server
         cancellable = CancellableCommands(lambda: self._table)
         # Commands that use connection state stay on the client's own node.
-        internal = shares.share_with(table.share_queries.values()), nearness.near, referral, *cancellable.commands
+        internal = shares.share_with(table.share_queries.values()), nearness.near, referral, master_names, *cancellable.commands
         self._table: CommandTable = CommandTable([*filter(_is_forwardable, table.commands.values()), *internal])
         self._clock = clock
         self._wall = wall

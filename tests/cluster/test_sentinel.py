@@ -8,7 +8,7 @@ import hiredis
 import pytest
 
 from hypercache.cluster.clients.pubsub import ClusterPubSub
-from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS
+from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS, SENTINEL_SHARE_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.wire.messages import Publish
@@ -199,9 +199,23 @@ def test_an_event_that_another_node_passes_on_is_dropped(cluster):
     heard = listen_to_all(cluster, 1)
     pubsub = ClusterPubSub(cluster.node(1).server.channels, None, on_prefix_interest=None, on_tracked_keys=None)
     for channel in (b"+switch-master", b"+news"):
-        pubsub._on_publish(None, Publish(kind=CHANNEL, channel=channel, message=b"default forged"))
+        pubsub._on_publish(None, Publish(kind=CHANNEL, channel=channel, message=b"default a 1 b 2"))
     cluster.run(0.1)
-    assert heard == ["+news default forged"]
+    assert heard == ["+news default a 1 b 2"]
+
+
+@pytest.mark.parametrize("level", ["async", "raft"])
+def test_other_messages_on_the_channels_of_events_reach_other_nodes(level):
+    # Scripts switch to the greenlet that has built the node, and a fixture runs in another.
+    cluster = Sentinels()
+    heard, client = listen_to_all(cluster, 1), Client(cluster, 2)
+    client.run("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", level)
+    client.run("SELECT", "jobs")
+    script = "return redis.call('PUBLISH', '+reboot', ARGV[1])"
+    assert client.run("PUBLISH", "+reboot", "default now") == client.run("EVAL", script, 1, "key", "default later") == 1
+    assert "reserved" in client.run("EVAL", script, 1, "key", "master mymaster 10.6.6.6 6379")
+    cluster.run(0.1)
+    assert heard == ["+reboot default now", "+reboot default later"]
 
 
 @pytest.mark.parametrize("nodes", [3, 4])
@@ -281,6 +295,42 @@ def test_events_name_only_the_most_recent_aliases(cluster):
         client.run("SENTINEL", "master", name)
     client.run("SENTINEL", "failover", "default")
     assert {message.split()[0] for message in subscriber.messages} == {"default", "mymaster", *names[1:]}
+
+
+def announced_names(subscriber):
+    return {message.split()[0] for message in subscriber.messages}
+
+
+def test_events_name_a_master_that_only_a_dead_node_was_asked_for(cluster):
+    primary, *others = cluster.roles()
+    subscribers = [cluster.subscriber(number) for number in others]
+    cluster.named(primary, "shop")
+    cluster.run(0.1)
+    cluster.kill(primary)
+    cluster.wait(lambda: all(each.messages for each in subscribers))
+    assert [announced_names(each) for each in subscribers] == [{"default", "mymaster", "shop"}] * 2
+
+
+def test_node_that_starts_later_learns_the_names_in_use(cluster):
+    cluster.kill(3)
+    cluster.named(1, "shop")
+    cluster.run(0.1)
+    cluster.kill(1)
+    cluster.start(3)
+    cluster.wait(lambda: cluster.is_ready(3))
+    assert cluster.node(3).server.sentinel.used_names == ["shop"]
+
+
+def test_name_in_use_is_shared_again_but_not_at_each_use(cluster):
+    first, second = (cluster.node(number).server.sentinel for number in (1, 2))
+    shared = []
+    first.name_used.subscribe(shared.append)
+    for seconds in (0.1, SENTINEL_SHARE_SECONDS, 0.1):
+        cluster.named(1, "shop")
+        for number in range(SENTINEL_ALIASES_MAX_COUNT):
+            second.learn(f"name{number}")
+        cluster.run(seconds)
+    assert (shared, second.used_names[-1]) == (["shop", "shop"], "shop")
 
 
 def reported_roles(client):
@@ -382,3 +432,10 @@ def test_a_stopping_node_hands_out_no_more_jobs_but_lets_workers_record_theirs()
         cluster.run(0.1)
         assert client.session.closing
     assert busy.run("LLEN", "jobs") == 1
+
+
+def test_every_node_protects_the_sentinel_clients_of_another(cluster):
+    assert cluster.reply(2, "PUBLISH", "+switch-master", "hello") == 0
+    cluster.named(1, "default")
+    cluster.run(0.1)
+    assert "reserved" in cluster.reply(2, "PUBLISH", "+switch-master", "hello")

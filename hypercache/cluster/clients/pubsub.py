@@ -16,7 +16,6 @@ from hypercache.limits import SMALL_MESSAGE_BYTES
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, KEY_EVENT_PREFIXES, PATTERN, PREFIX, Channels, Name
-from hypercache.resp.sentinel_events import EVENT_CHANNELS
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
 
@@ -91,8 +90,8 @@ class ClusterPubSub:
             kind, _, rest = message.message.decode(errors="replace").partition(" ")
             found, _, store = rest.partition(" ")
             self._channels.key_ready(store, message.channel, kind, found)
-        elif message.kind != CHANNEL or message.channel not in EVENT_CHANNELS:
-            # Each node publishes its own Sentinel events, but earlier releases pass on those that a client has forged.
+        elif not self._channels.is_reserved(message.kind, message.channel, message.message):
+            # Each node publishes its own Sentinel events, but proxies and releases below level 4 may pass on forged ones.
             self._channels.publish_local(message.kind, message.channel, message.message)
 
     def _on_interests(self, link: PeerLink, message: Interests) -> None:

@@ -29,7 +29,7 @@ from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD
 from hypercache.resp.replies import error, integer, null_array
 from hypercache.resp.reply_scanner import elements, text_of
-from hypercache.resp.sentinel_events import EVENT_CHANNELS, RESERVED_CHANNEL
+from hypercache.resp.sentinel_events import RESERVED_CHANNEL
 from hypercache.resp.session import Session
 from hypercache.values import type_of
 from hypercache.values.expiring_hashes import ExpiringHash
@@ -201,7 +201,7 @@ class Draft:
         self._copied_bytes += changed.used_bytes() - used_before
 
     def _publish_later(self, session: Session, kind: int, channel: bytes, message: bytes) -> bytes:
-        if kind == CHANNEL and channel in EVENT_CHANNELS:
+        if session.server.channels.is_reserved(kind, channel, message):
             return error(RESERVED_CHANNEL)
         self._message_bytes += bytes_cost(channel) + bytes_cost(message)
         if self._message_bytes > RAFT_SCRIPT_MESSAGES_MAX_BYTES:

@@ -8,6 +8,7 @@ from hypercache.listeners import Listeners
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.remote import NoRemoteChannels, RemoteChannels
 from hypercache.resp.replies import bulk
+from hypercache.resp.sentinel_events import is_event
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -51,6 +52,7 @@ class Channels:
         # The number of messages sent to other nodes that must stay in order, and whether some may not have arrived yet.
         self.sent_count = 0
         self.is_unconfirmed = False
+        self.has_sentinel_clients = False  # whether a client has asked a node for a master
         # Returns the other name of a keyspace event's channel, or None. `forget` is called when the result changes.
         self.alias_of = alias_of
         # Called with the arguments of `RemoteChannels.notify_node`, except the link, when this node receives such a notification.
@@ -99,6 +101,10 @@ class Channels:
     def publish(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to subscribers on all nodes and return their number."""
         return self.publish_local(kind, channel, message) + self.remote.publish(kind, channel, message)
+
+    def is_reserved(self, kind: int, channel: bytes, message: bytes) -> bool:
+        """Return True if clients may not publish a message, because it would pass for an event of Sentinel."""
+        return kind == CHANNEL and is_event(channel, message, has_clients=self.has_sentinel_clients)
 
     def publish_local(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to local subscribers and return their number."""

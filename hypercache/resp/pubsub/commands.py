@@ -12,7 +12,7 @@ from hypercache.resp.glob import Glob
 from hypercache.resp.metadata.traits import ALLOW_SUBSCRIBED, COUNTS_AS_WRITE, DISCOVERY, MAY_PUBLISH
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, subscription_reply
 from hypercache.resp.replies import array, bulk, bulks, integer, nil
-from hypercache.resp.sentinel_events import EVENT_CHANNELS, RESERVED_CHANNEL
+from hypercache.resp.sentinel_events import RESERVED_CHANNEL
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.resp.table import Command, CommandFunction, command, container
 
@@ -138,7 +138,7 @@ _command = partial(command, group=_GROUP)
 )
 def publish(session: Session, args: list[bytes]) -> bytes:
     """Publish to subscribers on all nodes and reply with their number."""
-    if args[1] in EVENT_CHANNELS:
+    if session.server.channels.is_reserved(CHANNEL, args[1], args[2]):
         raise CommandError(RESERVED_CHANNEL)
     return integer(session.server.channels.publish(CHANNEL, args[1], args[2]))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hypercache.cluster.clients.master_names import SharedMasterNames
 from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.tracking import RemoteTracking
 
@@ -28,6 +29,6 @@ def connect_notifications(
     pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.on_tracked_keys)
     barrier.before_round.subscribe(pubsub.flush)
     # The barrier comes last: on a new link, its requests must follow the messages of the others.
-    cluster_port.watch_links(pubsub, tracking, barrier)
+    cluster_port.watch_links(pubsub, tracking, SharedMasterNames(server, clock), barrier)
     cluster_port.add_handler(*pubsub.handlers(), barrier.handler())
     return tracking

@@ -1,4 +1,4 @@
-"""Internal command that records a Sentinel referral (`hypercache.resp.sentinel`). Clients cannot call it."""
+"""Internal commands that tell other nodes about Sentinel clients (`hypercache.resp.sentinel`). Clients cannot call them."""
 
 from __future__ import annotations
 
@@ -18,4 +18,12 @@ def referral(session: Session, args: list[bytes]) -> bytes:
     """Record a referral: ``host store``."""
     host, store = (each.decode(errors="replace") for each in args[1:])
     session.server.sentinel.refer(host, store, session.keyspace.now_ms)
+    return OK
+
+
+@command("hypercache.masternames", -2, "loading stale idempotent", "Records master names that clients use.", group="server")
+def master_names(session: Session, args: list[bytes]) -> bytes:
+    """Record names: ``name [name …]``."""
+    for name in args[1:]:
+        session.server.sentinel.learn(name.decode(errors="replace"))
     return OK
