@@ -104,12 +104,13 @@ fmt: $(VENV)/.installed-dev
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# Regenerates the opcodes of the core, the reference tables, the copies of the version and the snapshot of the public API.
+# Regenerates the opcodes of the core, the reference tables, the chart's list of settings, the copies of the version and the snapshot of the public API.
 pages: $(VENV)/.installed-dev
 	$(BIN)/python tools/opcodes.py
 	@$(MAKE) --no-print-directory build
 	$(BIN)/python tools/commands_page.py
 	$(BIN)/python tools/settings_page.py
+	$(BIN)/python tools/helm_settings.py
 	$(BIN)/python tools/marked_tables.py
 	$(BIN)/python tools/copy_version.py
 	$(BIN)/python tools/public_api.py

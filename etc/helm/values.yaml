@@ -1,6 +1,9 @@
-# All values with their defaults. docs/guide/kubernetes.md explains the image and the secrets.
+# All values with their defaults. docs/guide/kubernetes.md explains the image and the secrets, and lists other spellings.
 
-image: hypercache:0.4.0
+# One name, or a map with registry, repository, tag and digest. The default is hypercache:0.4.0
+image:
+# Empty: the default of Kubernetes.
+imagePullPolicy: ""
 imagePullSecrets: []
 
 replicas: 3

@@ -121,7 +121,7 @@ def test_the_chart_passes_helm_lint(options):
         ("replicas=2", "bootstrapExpect must"),
         ("replicas=6", "bootstrapExpect must"),
         ("zones.enabled=true", "requires Kubernetes 1.35"),
-        ("settings.memory.maxmemory=1gb", "settings.memory must be one value"),
+        ("settings.memory.maxmemory.value=1gb", "settings: memory.maxmemory must be one value"),
         ("proxy.replicas=1,proxy.workers=65", "proxy.workers must"),
     ],
 )

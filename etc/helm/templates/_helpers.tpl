@@ -29,6 +29,9 @@ securityContext:
 
 {{- define "hypercache.container" -}}
 image: {{ quote .Values.image }}
+{{- with .Values.imagePullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
 securityContext:
   readOnlyRootFilesystem: true
   allowPrivilegeEscalation: false
@@ -48,16 +51,6 @@ securityContext:
 - --set={{ . }}.key=/run/secrets/tls/tls.key
 - --set={{ . }}.ca=/run/secrets/tls/ca.crt
 {{- end }}
-{{- end }}
-{{- end }}
-
-{{/* The arguments for a map of settings. */}}
-{{- define "hypercache.settings" -}}
-{{- range $name, $value := . }}
-{{- if kindIs "map" $value }}
-{{- fail (printf "settings.%s must be one value: write the names of settings with a dot, as in memory.maxmemory" $name) }}
-{{- end }}
-- {{ printf "--set=%s=%s" $name (ternary (toString $value) (toJson $value) (kindIs "string" $value)) | quote }}
 {{- end }}
 {{- end }}
 

@@ -1,8 +1,12 @@
+{{- include "hypercache.normalize" . -}}
 {{- if .Values.backup.enabled }}
 {{- $tls := .Values.tls.existingSecret }}
-{{- $s3 := .Values.backup.s3.url | trimSuffix "/" }}
+{{- $s3 := .Values.backup.s3.url | default "" | trimSuffix "/" }}
 {{- if and $s3 (not (hasPrefix "s3://" $s3)) }}
 {{- fail "backup.s3.url must start with s3://" }}
+{{- end }}
+{{- if not (and .Values.backup.schedule .Values.backup.timeoutSeconds) }}
+{{- fail "backup.schedule and backup.timeoutSeconds must not be empty" }}
 {{- end }}
 {{- if lt (int .Values.backup.keep) 1 }}
 {{- fail "backup.keep must be at least 1" }}

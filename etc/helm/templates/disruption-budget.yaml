@@ -1,10 +1,11 @@
+{{- include "hypercache.normalize" . -}}
 {{- if .Values.disruptionBudget.enabled }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ .Release.Name }}
 spec:
-  maxUnavailable: {{ .Values.disruptionBudget.maxUnavailable }}
+  maxUnavailable: {{ required "disruptionBudget.maxUnavailable must not be empty" .Values.disruptionBudget.maxUnavailable }}
   selector:
     matchLabels: {{ include "hypercache.selector" . }}
 {{- end }}

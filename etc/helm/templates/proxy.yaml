@@ -1,3 +1,4 @@
+{{- include "hypercache.normalize" . -}}
 {{- if .Values.proxy.replicas }}
 {{- $name := printf "%s-proxy" .Release.Name }}
 {{- $pods := printf "%s-proxies.$(NAMESPACE).svc" .Release.Name }}
@@ -70,8 +71,8 @@ spec:
             - --admin=0.0.0.0:8379
             - --set=resp.advertise=$(POD).{{ $pods }}
             {{- include "hypercache.security" . | nindent 12 }}
-            {{- include "hypercache.settings" .Values.settings | trim | nindent 12 }}
-            {{- include "hypercache.settings" .Values.proxy.settings | trim | nindent 12 }}
+            {{- include "hypercache.settings" (list . .Values.settings "settings") | trim | nindent 12 }}
+            {{- include "hypercache.settings" (list . .Values.proxy.settings "proxy.settings") | trim | nindent 12 }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

@@ -1,3 +1,4 @@
+{{- include "hypercache.normalize" . -}}
 # Clients connect here. Any ready node serves any key.
 apiVersion: v1
 kind: Service

@@ -1,7 +1,8 @@
+{{- include "hypercache.normalize" . -}}
 {{- $nodes := printf "%s-nodes.$(NAMESPACE).svc" .Release.Name }}
 {{- if .Release.IsInstall }}
 {{- if or (gt (int .Values.bootstrapExpect) (int .Values.replicas)) (le (mul 2 .Values.bootstrapExpect) (int .Values.replicas)) }}
-{{- fail "bootstrapExpect must be more than half of replicas, and at most replicas" }}
+{{- fail (printf "bootstrapExpect must be more than half of replicas, and at most replicas: set it to %v" .Values.replicas) }}
 {{- end }}
 {{- end }}
 {{- if and .Values.zones.enabled (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
@@ -52,7 +53,7 @@ spec:
             - --set=resp.advertise=$(POD).{{ $nodes }}
             - --set=cluster.bootstrap_expect={{ .Values.bootstrapExpect }}
             {{- include "hypercache.security" . | nindent 12 }}
-            {{- include "hypercache.settings" .Values.settings | trim | nindent 12 }}
+            {{- include "hypercache.settings" (list . .Values.settings "settings") | trim | nindent 12 }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
