@@ -80,10 +80,15 @@ def ft_create(session: Session, args: list[bytes]) -> Any:
         raise CommandError(STORAGE_TIER_ERROR)
 
     def store_definition(_: object = None) -> Generator[Any, Any, bytes]:
+        too_many = f"ERR a store can have at most {INDEXES_MAX_COUNT} indexes"
         if len(catalog.definitions) >= INDEXES_MAX_COUNT and args[1] not in catalog.definitions:
-            raise CommandError(f"ERR a store can have at most {INDEXES_MAX_COUNT} indexes")
+            raise CommandError(too_many)
         if not (yield catalog.view.metadata.compare_and_set(args[1], None, definition)):
             raise CommandError(_ALREADY_EXISTS)
+        if len(catalog.definitions) > INDEXES_MAX_COUNT:
+            # Other clients have passed the first check at the same time.
+            yield catalog.view.metadata.compare_and_set(args[1], definition, None)
+            raise CommandError(too_many)
         return OK
 
     return Shares(check_numpy, [], store_definition) if schema.has_vectors else store_definition()

@@ -131,3 +131,12 @@ def test_size_is_checked_before_parsing_or_asking_a_primary(
     monkeypatch.delattr(commands, "find_matches")
     monkeypatch.delattr(commands, "parse_schema")
     assert error in str(client.ask(*command()))
+
+
+def test_concurrent_clients_cannot_exceed_the_number_of_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commands, "INDEXES_MAX_COUNT", 2)
+    cluster = simulated(3)
+    sent = {b"%d" % number: cluster.send(number, "FT.CREATE", number, "SCHEMA", "t", "TAG") for number in (1, 2, 3)}
+    created = [name for name, replies in sent.items() if cluster.wait_reply(replies) == b"OK"]
+    assert cluster.ask(1, "FT._LIST") == created
+    assert len(created) <= 2
