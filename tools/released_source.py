@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import subprocess
 import tarfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -27,10 +28,11 @@ class Klein:
 """
 
 
-def extract(commit: str, directory: Path) -> None:
+def extract(commit: str, directory: Path, paths: Sequence[str] = ("hypercache", "twisted")) -> None:
     """Make a directory from which a release can be imported. Raises CalledProcessError if the checkout lacks the commit."""
-    command = ["git", "archive", commit, "hypercache", "twisted"]
+    command = ["git", "archive", commit, *paths]
     archive = subprocess.run(command, cwd=Path(__file__).parent.parent, stdout=subprocess.PIPE, check=True)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.12 and 3.13 warn without one
         files.extractall(directory)  # noqa: S202 - the project's own files
     (directory / "klein.py").write_text(_KLEIN_STUB)

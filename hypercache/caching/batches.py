@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
+from inspect import Parameter
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
 
 from .clients import Client
-from .fill import ABSENT, Batch, Item
-from .functions import AsyncWrapper, FunctionCache, SyncWrapper
-from .keys import CallKeys, signature_of
+from .fill import ABSENT, Batch
+from .functions import AsyncWrapper, FunctionCache, FunctionCall, SyncWrapper, TakesCls, TakesSelf, Unrelated
+from .items import Item
+from .keys import Arguments, CallKeys
 from .local import MISSING
 from .policy import Policy
 from .requests import delete
@@ -20,8 +23,39 @@ _P = ParamSpec("_P")
 _Q = ParamSpec("_Q")
 _K = TypeVar("_K")
 _R = TypeVar("_R")
+_T = TypeVar("_T")
 
-_Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+@dataclass(frozen=True, slots=True)
+class _BatchCall(FunctionCall):
+    """A call of a function of a list of ids. ``place`` is the position or name of that argument."""
+
+    place: int | str
+
+    def with_ids(self, value: Any) -> Arguments:
+        """Return the arguments with something else in place of the ids."""
+        args, kwargs, at = self.args, self.kwargs, self.place
+        return (args, {**kwargs, at: value}) if isinstance(at, str) else ((*args[:at], value, *args[at + 1 :]), kwargs)
+
+    def arguments(self, item: Item) -> Arguments:
+        """See `FunctionCall.arguments`."""
+        return self.with_ids(item.argument)
+
+    async def compute(self, items: list[Item]) -> Sequence[Any]:
+        """Run the function for the ids of these items."""
+        name, results = (
+            self.cache.keys.name,
+            await self.kind.run(self.cache.function, *self.with_ids([item.argument for item in items])),
+        )
+        if not isinstance(results, Mapping):
+            raise TypeError(f"{name} must return a mapping from id to result, not a {type(results).__qualname__}")
+        values = [results.get(item.argument, ABSENT) for item in items]
+        absent = [item.argument for item, value in zip(items, values, strict=True) if value is ABSENT]
+        # Ids from a URL are strings. They must not be cached as absent because the function has converted them.
+        if absent and (converted := {str(each): each for each in results}).keys() & map(str, absent):
+            requested = next(each for each in absent if str(each) in converted)
+            raise TypeError(f"{name} has returned the id {converted[str(requested)]!r} instead of {requested!r}")
+        return values
 
 
 class BatchCache(FunctionCache):
@@ -37,7 +71,7 @@ class BatchCache(FunctionCache):
         ids: str | None,
     ) -> None:
         super().__init__(function, client, keys, policy, local)
-        self._signature = signature_of(function)
+        self._signature = keys.signature
         parameters = self._signature.parameters
         self._ids = ids or next((name for name in parameters if name not in ("self", "cls")), "ids")
         parameter = parameters.get(self._ids)
@@ -47,51 +81,42 @@ class BatchCache(FunctionCache):
             raise ValueError(f"{keys.name} cannot ignore {self._ids!r}, which holds its ids; name that parameter with ids=")
         self._position = None if parameter.kind is parameter.KEYWORD_ONLY else list(parameters).index(self._ids)
 
-    def _split(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[Any], Callable[[Any], _Arguments]]:
-        """Return the distinct ids of a call, and a function that returns its arguments with something else in their place."""
-        call = self._signature.bind(*args, **kwargs)
-        call.apply_defaults()
-        ids, args, kwargs, at = call.arguments[self._ids], call.args, call.kwargs, self._position
+    def _split(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[Any], _BatchCall]:
+        """Return the distinct ids of a call, and the call."""
+        bound = self._signature.bind(*args, **kwargs)
+        place = self._position if self._position is not None and self._position < len(args) else self._ids
+        bound.apply_defaults()
+        if self._signature.parameters[self._ids].kind is Parameter.POSITIONAL_ONLY and self._position is not None:
+            place, args, kwargs = self._position, bound.args, bound.kwargs
+        ids = bound.arguments[self._ids]
         if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
             raise TypeError(f"{self._ids} must be a list of ids, not a {type(ids).__qualname__}")
-
-        def replaced(value: Any) -> _Arguments:
-            return (args, {**kwargs, self._ids: value}) if at is None else ((*args[:at], value, *args[at + 1 :]), kwargs)
-
-        return list(dict.fromkeys(ids)), replaced
+        return list(dict.fromkeys(ids)), _BatchCall(self, kind, args, kwargs, place)
 
     def keys_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Return the key of each distinct id."""
-        ids, replaced = self._split(args, kwargs)
-        return [self.keys.key(*replaced(each)) for each in ids]
+        ids, call = self._split(SyncTransport, args, kwargs)
+        return [self.keys.key(*call.with_ids(each)) for each in ids]
+
+    async def invalidate(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> int:
+        """Delete the results of a call, and return their number."""
+        ids, call = self._split(kind, args, kwargs)
+        return await delete(self.connect(kind), [key for each in ids for key in self.keys.all_keys(*call.with_ids(each))])
 
     async def get(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[Any, Any]:
         """Return the results that exist, in the order of their ids."""
-        began, (ids, replaced) = time.monotonic(), self._split(args, kwargs)
-        keys = {each: self.keys.key(*replaced(each)) for each in ids}
-        items = {key: Item(key, partial(self.keys.tags, *replaced(each)), each) for each, key in keys.items()}
-
-        async def compute(missing: list[Item]) -> list[Any]:
-            results = await kind.run(self.function, *replaced([item.argument for item in missing]))
-            if not isinstance(results, Mapping):
-                raise TypeError(f"{self.keys.name} must return a mapping from id to result, not a {type(results).__qualname__}")
-            values = [results.get(item.argument, ABSENT) for item in missing]
-            absent = [item.argument for item, value in zip(missing, values, strict=True) if value is ABSENT]
-            # Ids from a URL are strings. They must not be cached as absent because the function has converted them.
-            if absent and (converted := {str(each): each for each in results}).keys() & map(str, absent):
-                requested = next(each for each in absent if str(each) in converted)
-                raise TypeError(f"{self.keys.name} has returned the id {converted[str(requested)]!r} instead of {requested!r}")
-            return values
-
+        began, (ids, call) = time.monotonic(), self._split(kind, args, kwargs)
+        keys = {each: self.keys.key(*call.with_ids(each)) for each in ids}
+        items = {key: Item(key, partial(self.keys.tags, *call.with_ids(each)), each) for each, key in keys.items()}
         remote = list(items.values())
         if (transport := self.transport(kind)) is None:
-            for item, value in zip(remote, await compute(remote), strict=True):
+            for item, value in zip(remote, await call.compute(remote), strict=True):
                 item.value = value
         else:
             for item in remote:
                 item.value = self.get_locally(transport, item.key, time.monotonic())
             if remote := [item for item in remote if item.value is MISSING]:
-                await Batch(transport, self._policy, compute, began).resolve(remote)
+                await Batch(transport, self._policy, call.compute, began, call=call).resolve(remote)
         return {each: items[key].value for each, key in keys.items() if items[key].value is not ABSENT}
 
 
@@ -103,22 +128,32 @@ class CachedBatchFunction(SyncWrapper[_P], Generic[_P, _K, _R]):
         return run_sync(cast("BatchCache", self._cache).get(SyncTransport, self._bound + args, kwargs))
 
     @overload
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> CachedBatchFunction[_Q, _K, _R]: ...
+    @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> CachedBatchFunction[_Q, _K, _R]: ...
+    @overload
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
+    ) -> CachedBatchFunction[_P, _K, _R]: ...
+    @overload
     def __get__(
-        self: CachedBatchFunction[Concatenate[Any, _Q], _K, _R], instance: object, owner: type | None = None
+        self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None
     ) -> CachedBatchFunction[_Q, _K, _R]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
     def keys(self, /, *args: _P.args, **kwargs: _P.kwargs) -> list[str]:
         """Return the keys under which the results for these arguments are cached."""
-        return cast("BatchCache", self._cache).keys_of(self._bound + args, kwargs)
+        return cast("BatchCache", self._cache).keys_of(self._with_instance(args), kwargs)
 
     def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> int:
         """Delete the results for these arguments, and return their number. A running call will not store them."""
-        return run_sync(delete(self._cache.connect(SyncTransport), self.keys(*args, **kwargs)))
+        return run_sync(cast("BatchCache", self._cache).invalidate(SyncTransport, self._with_instance(args), kwargs))
 
 
 class AsyncCachedBatchFunction(AsyncWrapper[_P], Generic[_P, _K, _R]):
@@ -129,19 +164,29 @@ class AsyncCachedBatchFunction(AsyncWrapper[_P], Generic[_P, _K, _R]):
         return await cast("BatchCache", self._cache).get(AsyncioTransport, self._bound + args, kwargs)
 
     @overload
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> AsyncCachedBatchFunction[_Q, _K, _R]: ...
+    @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> AsyncCachedBatchFunction[_Q, _K, _R]: ...
+    @overload
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
+    ) -> AsyncCachedBatchFunction[_P, _K, _R]: ...
+    @overload
     def __get__(
-        self: AsyncCachedBatchFunction[Concatenate[Any, _Q], _K, _R], instance: object, owner: type | None = None
+        self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None
     ) -> AsyncCachedBatchFunction[_Q, _K, _R]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
     def keys(self, /, *args: _P.args, **kwargs: _P.kwargs) -> list[str]:
         """Return the keys under which the results for these arguments are cached."""
-        return cast("BatchCache", self._cache).keys_of(self._bound + args, kwargs)
+        return cast("BatchCache", self._cache).keys_of(self._with_instance(args), kwargs)
 
     async def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> int:
         """Delete the results for these arguments, and return their number. A running call will not store them."""
-        return await delete(self._cache.connect(AsyncioTransport), self.keys(*args, **kwargs))
+        return await cast("BatchCache", self._cache).invalidate(AsyncioTransport, self._with_instance(args), kwargs)

@@ -83,7 +83,12 @@ def resolve(client: Client | Callable[[], Client] | None) -> Any:
     """Return the client that a user's argument stands for."""
     if client is None:
         return _default_clients.at(os.environ.get("HYPERCACHE_URL", _DEFAULT_URL))
-    return client() if callable(client) else client
+    given: Any = client() if callable(client) and not isinstance(client, Client) else client
+    if issubclass(type(given), Client):
+        return given
+    # An object that forwards to a client may be bound to another one later, and state belongs to the client.
+    target = getattr(given.execute_command, "__self__", None)
+    return target if isinstance(target, Client) else given
 
 
 def is_async(client: Any) -> bool:
@@ -128,6 +133,13 @@ def address_of(client: Any, key: str) -> Address | None:
     except redis.exceptions.RedisClusterException:
         return None
     return node.host, node.port
+
+
+def synchronous_client(client: Any, key: str) -> redis.Redis:
+    """Return a new client with one connection, to the node that any kind of client uses for a key. The caller must close it."""
+    connection = tracking_connection(client, address_of(client, key))
+    pool = redis.ConnectionPool(connection_class=lambda **_: connection, max_connections=1, protocol=3)
+    return redis.Redis.from_pool(pool)
 
 
 def tracking_connection(client: Any, address: Address | None) -> Any:

@@ -10,6 +10,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, overload
 from .batches import AsyncCachedBatchFunction, BatchCache, CachedBatchFunction
 from .clients import AsyncClient, Client, SyncClient, is_async, resolve
 from .functions import AsyncCachedFunction, CachedFunction, FunctionCache
+from .identity.values import is_standard
 from .keys import CallKeys, Tag, Tags
 from .limits import CACHED_LEASE_SECONDS
 from .policy import Duration, Lifetime, Policy, Serializer
@@ -71,7 +72,8 @@ def cached(
         jitter: the largest share by which each ``ttl`` is shortened at random, such as 0.1.
 
     Raises:
-        ValueError: a time is out of range, or ``tags`` or ``ignore`` names an unknown parameter.
+        ValueError: a time is out of range, ``tags`` or ``ignore`` names an unknown parameter, or the function's calls cannot be
+            told from those of others, as for a lambda or a method of an object without ``__cache_key__``.
     """
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
@@ -121,14 +123,20 @@ def cached_batch(
 
 
 def _check_types(client: object, key: object, serializer: object) -> None:
-    if isinstance(client, str):
+    if issubclass(type(client), str):
         raise TypeError("client must be a redis-py client; use redis.Redis.from_url for a URL")
-    if not (client is None or callable(client) or hasattr(client, "execute_command")):
+    if not (client is None or callable(client) or _may_have(client, "execute_command")):
         raise TypeError(f"client must be a redis-py client or a function that returns one, not a {type(client).__qualname__}")
     if not (key is None or callable(key)):
         raise TypeError(f"key must be a function of the arguments, not {key!r}")
-    if not (hasattr(serializer, "dumps") and hasattr(serializer, "loads")):
+    if not (_may_have(serializer, "dumps") and _may_have(serializer, "loads")):
         raise TypeError(f"serializer must have dumps and loads, as the module json does, but is {serializer!r}")
+
+
+def _may_have(value: object, attribute: str) -> bool:
+    """Return whether an object has an attribute, or is of a class of the application that may provide it by the first call."""
+    kind = type(value)
+    return not (is_standard(kind) or kind.__module__.startswith("redis.")) or hasattr(value, attribute)
 
 
 def _is_coroutine_function(function: Callable[..., Any]) -> bool:

@@ -2,71 +2,56 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
+import pickle
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
-from enum import Enum, auto
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from redis import exceptions
 
-from .clients import socket_timeout
-from .computations import Computation, Computations, running
+from . import failures
+from .clients import is_async, socket_timeout, synchronous_client
+from .computations import Computation, Computations, Deadlock, running
 from .forking import reset_if_forked
+from .identity.origins import allows_trailer
+from .items import Call, Compute, Item, State
 from .keys import Tag
 from .limits import (
     CACHED_BLOCK_SECONDS,
     CACHED_POLL_SECONDS,
     CACHED_WAIT_LEASES_COUNT,
     FAILED_REFRESHES_MAX_COUNT,
+    NESTED_WAIT_SECONDS,
     REFRESH_RETRY_SECONDS,
 )
 from .local import MISSING
 from .policy import Policy
 from .requests import LEASED_TO_ANOTHER, Requests
-from .statistics import Event, log
-from .transports import CLIENT_ERRORS, FETCH, RELEASE, Command, Transport
+from .statistics import Event, Warnings, log
+from .transports import (
+    CLIENT_ERRORS,
+    FETCH,
+    RELEASE,
+    Command,
+    SyncTransport,
+    Transport,
+    end_abandoned_refreshes,
+    start_refresh_thread,
+)
 
 ABSENT: Final[Any] = object()
 """The value of an id that a batch function has left out of its result."""
 _ABSENT_DATA: Final = b"\x00hypercache:absent\x00"
 _CACHE_FAILED: Final = "the cache has failed for %s, so values are computed without it: %s"
-
-
-class State(Enum):
-    """The next step of a call for one key."""
-
-    FETCH = auto()
-    WAIT = auto()  # another client holds the lease
-    SHARE = auto()  # there is no lease to be had: join a computation of this process, or start one
-    JOINED = auto()
-    COMPUTE = auto()
-    REFRESH = auto()  # return the stale value, and compute in the background
-    DONE = auto()
-
-
-@dataclass(slots=True, eq=False)
-class Item:
-    """One key of a call."""
-
-    key: str
-    tags: Callable[[], Sequence[Tag]]
-    argument: Any = None  # the id in a batch
-    state: State = State.FETCH
-    value: Any = None
-    event: Event | None = None
-    old_data: bytes | None = None  # the stored value that is no longer fresh
-    token: bytes | None = None  # of a lease that the call must still use or release
-    computation: Computation | None = None  # the call's own, or in the state JOINED another's
-    tag_list: Sequence[Tag] | None = None  # None if the tags could not be derived
-    was_deleted: bool = False  # because its stored value could not be deserialized
-    is_transient: bool = False  # its result must not be cached
-
-
-Compute = Callable[[list[Item]], Awaitable[Sequence[Any]]]
-"""Runs the function, and returns a value for each item."""
+_NAME_CLASH: Final = (
+    "%s has the value of another function of the same name, so both miss; pass name= to tell them apart or to let them share"
+)
+_clashes: Final = Warnings()  # for all functions, because an application may define a closure for each request
 
 
 def deserialize(policy: Policy, data: bytes) -> Any:
@@ -84,11 +69,14 @@ def value_of_hit(transport: Transport, policy: Policy, key: str, reply: Any, beg
     """Return the value in the reply to a fetch if it is a plain hit. Otherwise return `MISSING`, and `Batch` must handle it."""
     if type(reply) is not list or reply[0] != b"hit" or reply[1] == _ABSENT_DATA:
         return MISSING
+    shared = transport.shared
+    origin = shared.origin
+    if origin is not None and (not origin.owns(reply[1]) if allows_trailer(policy.serializer) else origin.is_marking):
+        return MISSING
     try:
         value = policy.serializer.loads(reply[1])
     except Exception:  # noqa: BLE001 - `Batch` replaces the value
         return MISSING
-    shared = transport.shared
     if shared.local is not None:
         _copy_locally(transport, key, reply[1])
     shared.recorder.record("hit", time.monotonic() - began)
@@ -140,8 +128,20 @@ class Batch:
     It computes what it has leases for before it waits for anything else, so overlapping batches cannot deadlock.
     """
 
-    def __init__(self, transport: Transport, policy: Policy, compute: Compute, began: float, *, rereads: bool = False) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        policy: Policy,
+        compute: Compute,
+        began: float,
+        *,
+        rereads: bool = False,
+        call: Call | None = None,
+    ) -> None:
         reset_if_forked()
+        self._call = call
+        self._origin = transport.shared.origin
+        self._mark = b"" if self._origin is None else self._origin.mark
         self._transport = transport
         self._policy = policy
         self._function = compute
@@ -155,22 +155,18 @@ class Batch:
     async def resolve(self, items: list[Item], first_reply: Any = None) -> None:
         """Give each item its value. ``first_reply`` is the reply or error of a fetch that was already sent for the only item."""
         try:
-            await self._releasing(items, partial(self._resolve, items, first_reply))
-        finally:
-            seconds = (time.monotonic() - self._began) / len(items)
-            for item in items:
-                self._recorder.record(item.event or "miss", seconds)
-
-    async def _releasing(self, items: list[Item], work: Callable[[], Awaitable[None]]) -> None:
-        """Run work, and leave no lease and no computation of these items behind."""
-        try:
-            await work()
+            await self._resolve(items, first_reply)
         except BaseException as error:
             self._abandon(items)
             # A coroutine that is being closed cannot wait any more.
             if not isinstance(error, GeneratorExit):
                 await self._release(items)
             raise
+        finally:
+            seconds = (time.monotonic() - self._began) / len(items)
+            for item in items:
+                self._recorder.record(item.event or "miss", seconds)
+                item.watch = None
 
     async def _resolve(self, items: list[Item], reply: Any) -> None:
         requests, first = self._requests, items[0]
@@ -185,6 +181,7 @@ class Batch:
                 await self._accept(fetching, await self._requests.run([self._fetch_of(item) for item in fetching]))
                 continue
             self._refresh(_in_state(State.REFRESH, items))
+            await self._share_failures(items)
             self._claim(items)
             await self._release([item for item in items if item.state is not State.COMPUTE])
             if computing := _in_state(State.COMPUTE, items):
@@ -217,11 +214,39 @@ class Batch:
                 else:
                     replies[index] = [b"stale", *reply[1:]]
                     expired.remove(index)
+        await self._check_origins(items, [None if isinstance(reply, Exception) else reply[1] for reply in replies])
         for index, (item, reply) in enumerate(zip(items, replies, strict=True)):
             self._classify(item, reply, is_expired=index in expired)
+            if item.state is not State.DONE and item.watch is None:
+                item.watch = self._computations.watch(item.key)
+        if old:
+            end_abandoned_refreshes()
         if unreadable := _in_state(State.FETCH, items):
             await self._requests.run([("DEL", item.key) for item in unreadable])
         await self._release(_in_state(State.DONE, items))
+
+    def _is_marked_by_tag(self, data: bytes) -> bool:
+        """Return whether a value's mark is a tag, because earlier releases could not read the value with a trailer."""
+        is_marking = self._origin is not None and self._origin.is_marking
+        return is_marking and (data == _ABSENT_DATA or not allows_trailer(self._policy.serializer))
+
+    async def _check_origins(self, items: list[Item], values: list[Any]) -> None:
+        """Find the values that another function of the same name has stored."""
+        if (origin := self._origin) is None:
+            return
+        read = {item: data for item, data in zip(items, values, strict=True) if isinstance(data, bytes)}
+        tagged = {item: data for item, data in read.items() if self._is_marked_by_tag(data)}
+        for item, data in read.items():
+            item.is_foreign = item in tagged or not origin.owns(data)
+        if tagged:
+            keys = [item.key for item in tagged]
+            replies = await self._requests.attempt(keys[0], partial(self._transport.tags_and_values, keys))
+            replies = [replies] * 2 * len(keys) if isinstance(replies, Exception) else replies
+            for (item, data), tags, current in zip(tagged.items(), replies[::2], replies[1::2], strict=True):
+                if isinstance(tags, Exception):
+                    self._tolerate(item, tags)
+                else:
+                    item.is_foreign = current != data or not origin.owns_tagged(tags)
 
     def _classify(self, item: Item, reply: Any, *, is_expired: bool) -> None:
         if isinstance(reply, Exception):
@@ -234,24 +259,31 @@ class Batch:
         if status == b"hit":
             if self._load(item, data, item.event or "hit"):
                 _copy_locally(self._transport, item.key, data)
-        elif is_paused or (data is not None and not is_expired and (item.token is None or self._policy.background)):
+        elif is_paused or (data is not None and not is_expired and (item.token is None or self._is_background())):
             if self._load(item, data, "stale") and item.token is not None and not is_paused:
                 item.state = State.REFRESH
         else:
             item.event = "miss"
             item.state = State.WAIT if item.token is None else State.COMPUTE
 
+    def _is_background(self) -> bool:
+        return self._policy.background and not self._transport.shared.refreshes_in_caller
+
     def _load(self, item: Item, data: bytes, event: Event) -> bool:
-        """Give an item a stored value. If that cannot be deserialized, return False and have the key deleted, once."""
-        try:
-            item.value = deserialize(self._policy, data)
-        except Exception as error:  # noqa: BLE001 - for example, the class of a pickled value has been renamed
-            log.warning("deleting %s, which cannot be deserialized: %r", item.key, error)
-            self._recorder.record("error")
-            item.state, item.was_deleted = State.COMPUTE if item.was_deleted else State.FETCH, True
-            return False
-        item.state, item.event = State.DONE, event
-        return True
+        """Give an item a stored value. If that is unreadable or another function's, return False and have the key deleted, once."""
+        if item.is_foreign:
+            _clashes.warn(_NAME_CLASH, item.key)
+        else:
+            try:
+                item.value = deserialize(self._policy, data)
+            except Exception as error:  # noqa: BLE001 - for example, the class of a pickled value has been renamed
+                log.warning("deleting %s, which cannot be deserialized: %r", item.key, error)
+                self._recorder.record("error")
+            else:
+                item.state, item.event = State.DONE, event
+                return True
+        item.state, item.was_deleted = State.COMPUTE if item.was_deleted else State.FETCH, True
+        return False
 
     def _tolerate(self, item: Item, error: Exception, message: str = _CACHE_FAILED) -> None:
         """Count an error of the cache, and log or raise it."""
@@ -266,29 +298,95 @@ class Batch:
     async def _wait(self, items: list[Item]) -> None:
         """Wait for the first of the keys that others compute, and then fetch the rest again."""
         first, left = items[0], self._give_up_at - time.monotonic()
-        if hopeless := [item for item in items if left <= 0 or self._computations.is_recursive(item.key)]:
-            for item in hopeless:
-                item.state = State.COMPUTE
-            return
-        for item in items:
-            item.state = State.FETCH
-        if first.old_data is not None:
-            # The server does not block on an expired value that is kept for errors.
-            await self._transport.sleep(CACHED_POLL_SECONDS)
-            return
-        # The client must not time out while the server blocks.
-        block_ms = math.ceil(1000 * min(left, CACHED_BLOCK_SECONDS, socket_timeout(self._transport.client) / 2))
-        wait = partial(self._transport.wait, first.key, left, self._fetch_of(first), block_ms)
-        await self._accept([first], [await self._requests.attempt(first.key, wait) or LEASED_TO_ANOTHER])
+        with self._computations.waiting(first.key) as deadlock:
+            left = min(left, self._patience(deadlock))
+            if left <= 0:
+                first.state = State.COMPUTE
+                for item in items[1:]:
+                    with self._computations.waiting(item.key) as other:
+                        item.state = State.COMPUTE if self._patience(other) <= 0 else State.FETCH
+                return
+            for item in items:
+                item.state = State.FETCH
+            await self._subscribe(first)
+            if first.old_data is not None:
+                # The server does not block on an expired value that is kept for errors.
+                await self._transport.sleep(CACHED_POLL_SECONDS)
+                return
+            # The client must not time out while the server blocks.
+            block_ms = math.ceil(1000 * min(left, CACHED_BLOCK_SECONDS, socket_timeout(self._transport.client) / 2))
+            fetch, has_failed = self._fetch_of(first), partial(self._has_failed, first)
+            wait = partial(self._transport.wait, first.key, left, fetch, block_ms, is_over=has_failed)
+            await self._accept([first], [await self._requests.attempt(first.key, wait) or LEASED_TO_ANOTHER])
+
+    def _patience(self, deadlock: Deadlock) -> float:
+        """Return how much longer the call may wait."""
+        if deadlock is Deadlock.CERTAIN:
+            return 0
+        # The keys of Django do not show which function they belong to.
+        is_limited = deadlock is Deadlock.POSSIBLE and self._call is not None
+        return min(self._began + NESTED_WAIT_SECONDS if is_limited else math.inf, self._give_up_at) - time.monotonic()
 
     async def _join(self, item: Item) -> None:
         other, item.computation = item.computation, None
         assert other is not None
-        data = await self._transport.result(other.data, max(0, min(other.deadline, self._give_up_at) - time.monotonic()))
+        with self._computations.waiting(item.key) as deadlock:
+            if other.mark != self._mark or (deadlock is Deadlock.CERTAIN and not other.data.done()):
+                item.state = State.COMPUTE
+                return
+            data = await self._transport.result(other.data, max(0, min(other.deadline, self._give_up_at) - time.monotonic()))
+        item.is_foreign = False
         if data is None:
             item.state = State.SHARE if time.monotonic() < self._give_up_at else State.COMPUTE
         elif not self._load(item, data, "miss"):
             item.state = State.COMPUTE
+
+    # Failing
+
+    async def _subscribe(self, item: Item) -> None:
+        """Ask the process that computes a key for a notice if it fails. The request is repeated, because notices expire."""
+        if not self._computations.is_running(item.key) and time.monotonic() >= item.subscribed_at + CACHED_BLOCK_SECONDS:
+            item.subscribed_at = time.monotonic()
+            earlier, _ = await self._requests.run(failures.subscription(item.key, self._policy))
+            if item.notice is None and not isinstance(earlier, Exception):
+                item.notice = earlier or b""
+
+    async def _report(self, items: list[Item], error: Exception | None) -> None:
+        """Tell the waiting calls that these items get no value, before their leases are released."""
+        for item in items:
+            if item.watch is not None and item.computation is not None:
+                item.watch.report(item.computation, error)
+        await self._notify(items, error)
+
+    async def _notify(self, items: list[Item], error: Exception | None) -> None:
+        if tokens := {item.key: item.token for item in items if item.token is not None}:
+            exception = failures.serialized(error, self._policy)
+            await self._requests.run([failures.publication(key, token, self._mark, exception) for key, token in tokens.items()])
+
+    def _has_failed(self, item: Item) -> bool:
+        failed = None if item.watch is None else item.watch.failed
+        return failed is not None and failed.mark == self._mark and failed.serves(self._began)
+
+    async def _share_failures(self, items: list[Item]) -> None:
+        """Raise the exception of a computation that the call has waited for. Without one, all its waiters compute at once."""
+        for item in items:
+            if item.notice is not None and item.token is not None and item.watch is not None and not self._has_failed(item):
+                (notice,) = await self._requests.run([("GET", failures.notice_key(item.key))])
+                if isinstance(notice, bytes) and notice not in (b"", item.notice):
+                    item.notice = notice
+                    if (error := failures.exception_in(notice, self._mark, self._policy)) is not None:
+                        item.watch.report(Computation(item.key, (), 0, self._mark), error)
+                    else:
+                        await self._release([item])
+                        item.state = State.SHARE
+        failed = [item for item in items if item.state is not State.DONE and self._has_failed(item)]
+        await self._release(failed)
+        for item in failed:
+            assert item.watch is not None
+            if (error := item.watch.error) is None:
+                item.state = State.COMPUTE
+            elif not (self._policy.stale_if_error_ms and await self._fall_back([item])):
+                raise error.with_traceback(item.watch.traceback)
 
     # Computing
 
@@ -302,7 +400,7 @@ class Batch:
                 item.tag_list = item.tags()
             except Exception as error:  # noqa: BLE001 - raised again unless the policy tolerates it
                 self._tolerate(item, error, "%s is not cached, because its tags cannot be derived: %s")
-            own = Computation(item.key, item.tag_list or (), self._policy.lease_ms / 1000)
+            own = Computation(item.key, item.tag_list or (), self._policy.lease_ms / 1000, self._mark)
             if computations.is_recursive(item.key) or (item.state is State.COMPUTE and item.token is None):
                 item.state = State.COMPUTE
                 continue
@@ -320,19 +418,30 @@ class Batch:
                 self._computations.end(item.computation, None)
                 item.computation = None
 
+    async def _disown_if_changed(self, items: list[Item]) -> None:
+        """Keep the results from being stored or shared if the application has changed the arguments since the call began."""
+        call = self._call
+        owned = [item for item in items if item.computation is not None or item.token is not None]
+        if call is not None and (changed := [item for item in owned if not call.is_unchanged(item)]):
+            self._recorder.warn("%s is not cached, because its arguments have changed during the call", changed[0].key)
+            self._abandon(changed)
+            await self._release(changed)
+
     async def _compute(self, items: list[Item]) -> Sequence[Any]:
+        await self._disown_if_changed(items)
         began = time.monotonic()
         try:
             with running(item.computation for item in items if item.computation is not None):
                 values = await self._function(items)
-        except Exception:
+        except Exception as error:
             self._recorder.record("failure", time.monotonic() - began)
+            await self._report(items, error)
             raise
         self._recorder.record("computation", time.monotonic() - began)
         return values
 
     async def _compute_or_fall_back(self, items: list[Item]) -> None:
-        began = time.monotonic()
+        began, self._transport.shared.refreshes_in_caller = time.monotonic(), False
         try:
             values = await self._compute(items)
         except Exception as error:
@@ -350,6 +459,7 @@ class Batch:
         if any(item.old_data is None for item in items):
             return False
         replies = await self._requests.run([("GET", item.key) for item in items])
+        await self._check_origins(items, replies)
         return all(isinstance(data, bytes) and self._load(item, data, "stale") for item, data in zip(items, replies, strict=True))
 
     def _pause_refreshes(self, items: list[Item]) -> None:
@@ -361,27 +471,64 @@ class Batch:
         while len(retry_at) > FAILED_REFRESHES_MAX_COUNT:
             retry_at.popitem(last=False)
 
+    # Refreshing
+
     def _refresh(self, items: list[Item]) -> None:
         """Pass the leases on stale values to a background thread or task. If there is none, they stay with the items."""
+        if not items:
+            return
+        # One copy of the arguments is for the function, which may change it.
+        call = None if self._call is None else self._call.snapshot()
         copies = [replace(item, state=State.COMPUTE) for item in items]
-
-        async def refresh() -> None:
-            self._claim(copies)
-            began = time.monotonic()
-            if computing := _in_state(State.COMPUTE, copies):
-                await self._store(computing, await self._compute(computing), began)
-            await self._release(copies)
-
-        async def run() -> None:
-            try:
-                await self._releasing(copies, refresh)
-            except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
-                self._pause_refreshes(copies)
-                self._recorder.warn("the background refresh of %s has failed: %s", copies[0].key, error)
-
-        is_started = bool(copies) and self._transport.refresh(run)
+        for item in copies:
+            item.tags = item.tags if call is None else partial(call.tags, item)
+        compute = self._function if call is None else lambda computing: call.snapshot().compute(computing)
+        batch = Batch(self._transport, self._policy, compute, self._began, call=call)
+        is_started = self._transport.refresh(partial(batch._try_refresh, copies), partial(batch._move_to_thread, copies))
         for item in items:
             item.state, item.token = State.DONE, None if is_started else item.token
+
+    async def _try_refresh(self, items: list[Item]) -> bool:
+        """Compute and store the items that have leases. Return False after an exception."""
+        # After a cancellation, the leases stay with the items for `_move_to_thread`.
+        try:
+            self._claim(items)
+            began = time.monotonic()
+            if computing := _in_state(State.COMPUTE, items):
+                values = await self._compute(computing)
+                await self._disown_if_changed(computing)
+                await self._store(computing, values, began)
+            await self._release(items)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - there is no caller to raise it to
+            self._abandon(items)
+            await self._release(items)
+            self._pause_refreshes(items)
+            self._recorder.warn("the background refresh of %s has failed: %s", items[0].key, error)
+            return False
+        return True
+
+    def _move_to_thread(self, items: list[Item]) -> None:
+        """Repeat a refresh that has ended with its event loop, in a thread with its own loop. If that fails, a caller must."""
+        shared, client, policy = self._transport.shared, self._transport.client, self._policy
+
+        async def compute(computing: list[Item]) -> Sequence[Any]:
+            try:
+                return asyncio.run(asyncio.wait_for(self._function(computing), policy.lease_ms / 1000))
+            except asyncio.CancelledError as error:
+                raise RuntimeError("the function was cancelled") from error
+
+        async def repeat() -> None:
+            is_done = False
+            with ExitStack() as stack, suppress(*CLIENT_ERRORS):
+                own = stack.enter_context(synchronous_client(client, items[0].key)) if is_async(client) else client
+                batch = Batch(SyncTransport(own, shared), policy, compute, time.monotonic(), call=self._call)
+                is_done = await batch._try_refresh(copies)
+            shared.refreshes_in_caller = not is_done
+
+        self._abandon(items)
+        copies = [replace(item, state=State.COMPUTE, computation=None) for item in items if item.token is not None]
+        if copies and not start_refresh_thread(repeat):
+            shared.refreshes_in_caller = True
 
     # Storing
 
@@ -390,9 +537,17 @@ class Batch:
         for item in items:
             if item.computation is not None:
                 item.computation.ended_at = time.monotonic()
-        prepared = {item: self._prepare(item, value) for item, value in zip(items, values, strict=True)}
+        try:
+            prepared = {item: self._prepare(item, value) for item, value in zip(items, values, strict=True)}
+        except Exception as error:
+            await self._report(items, error)
+            raise
         commands = {item: command for item, (_, command) in prepared.items() if command is not None}
+        await self._notify([item for item in commands if item.is_transient], None)
         replies = dict(zip(commands, await self._requests.run(list(commands.values()), holds_leases=True), strict=True))
+        await self._report([item for item, (data, _) in prepared.items() if data is None], None)
+        unstored = [item for item in items if item not in replies or isinstance(replies[item], exceptions.ResponseError)]
+        await self._notify([item for item in unstored if prepared[item][0] is not None], None)
         for item, (data, command) in prepared.items():
             reply = replies.get(item)
             has_failed = command is None or isinstance(reply, Exception)
@@ -420,6 +575,8 @@ class Batch:
             data = _ABSENT_DATA if value is ABSENT else self._policy.serializer.dumps(value)
             if not isinstance(data, bytes):
                 data = bytes(self._transport.client.get_encoder().encode(data))
+            if isinstance(value, Iterator) and self._policy.serializer is not pickle:  # which may have consumed it
+                item.value = deserialize(self._policy, data)
             expiry = self._policy.expiry(None if value is ABSENT else value)
         except Exception as error:  # noqa: BLE001 - raised again unless the policy tolerates it
             self._tolerate(item, error, "%s is not cached, because the serializer or the ttl function has raised %s")
@@ -429,7 +586,13 @@ class Batch:
         if expiry is None:
             # A deadline in the past deletes an older value, and the reply shows whether waiting calls may use the result.
             expiry, item.is_transient = ("PXAT", 1), True
-        tags = ("TAGS", len(item.tag_list), *item.tag_list) if item.tag_list else ()
+        names = list(item.tag_list)
+        if self._origin is not None and self._origin.is_marking:
+            if self._is_marked_by_tag(data):
+                names.append(self._origin.tag)
+            else:
+                data += self._origin.trailer
+        tags = ("TAGS", len(names), *names) if names else ()
         return data, ("SET", item.key, data, "IFLEASE", item.token, *expiry, *tags)
 
     async def _after_refusal(self, item: Item, seconds: float) -> None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from functools import partial, update_wrapper
 from time import monotonic
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from redis.exceptions import RedisClusterException, RedisError
 
+from .classmethods import is_in_plain_class_method, watch_class_body
 from .clients import Client, resolve
-from .fill import Fill, deserialize, value_of_hit
-from .keys import CallKeys, Tag
+from .fill import ABSENT, Batch, deserialize, value_of_hit
+from .items import Item
+from .keys import Arguments, CallKeys, Tag
 from .local import MISSING, LocalTier
 from .policy import Duration, Policy
 from .requests import delete, invalidate, invalidation
@@ -22,6 +25,59 @@ from .transports import CLIENT_ERRORS, FETCH, AsyncioTransport, SharedState, Syn
 _P = ParamSpec("_P")
 _Q = ParamSpec("_Q")
 _R = TypeVar("_R")
+_T = TypeVar("_T")
+
+
+# A type checker does not apply `classmethod` or `staticmethod` to a descriptor. So the overloads of `__get__` tell the kind of a
+# method by its first parameter: by the name, or else by whether it takes just the instance.
+class TakesCls(Protocol[_Q]):
+    """A class method."""
+
+    def __call__(_, /, cls: Any, *args: _Q.args, **kwargs: _Q.kwargs) -> Any: ...  # noqa: D102, N805
+
+
+class TakesSelf(Protocol[_Q]):
+    """An instance method."""
+
+    def __call__(_, /, self: Any, *args: _Q.args, **kwargs: _Q.kwargs) -> Any: ...  # noqa: D102, N805
+
+
+class Unrelated:
+    """A type that only a parameter for any object takes."""
+
+
+@dataclass(frozen=True, slots=True)
+class FunctionCall:
+    """A call of a function with one result. See `fill.Call`."""
+
+    cache: FunctionCache
+    kind: type[Transport]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+    def arguments(self, item: Item) -> Arguments:
+        """Return the arguments that an item's key and tags are derived from."""
+        return self.args, self.kwargs
+
+    async def compute(self, items: list[Item]) -> Sequence[Any]:
+        """Run the function."""
+        return [await self.kind.run(self.cache.function, self.args, self.kwargs)]
+
+    def is_unchanged(self, item: Item) -> bool:
+        """Return whether the arguments still have an item's key."""
+        try:
+            return self.cache.keys.key(*self.arguments(item)) == item.key
+        except Exception:  # noqa: BLE001 - they had a key when the call began
+            return False
+
+    def tags(self, item: Item) -> Sequence[Tag]:
+        """Return the tags of an item."""
+        return self.cache.keys.tags(*self.arguments(item))
+
+    def snapshot(self) -> Self:
+        """Return the call with copies of its arguments."""
+        args, kwargs = self.cache.keys.snapshot(self.args, self.kwargs)
+        return replace(self, args=args, kwargs=kwargs)
 
 
 class FunctionCache:
@@ -35,13 +91,16 @@ class FunctionCache:
         self._client = client
         self._policy = policy
         self._local = LocalTier(local, policy.kept_ms, partial(deserialize, policy)) if local else None
-        self.shared = SharedState(keys.name, self._local, skips_outages=policy.fail_open)
+        self.shared = SharedState(keys.name, self._local, skips_outages=policy.fail_open, origin=keys.origin)
+        self._is_class_method: bool | None = None
         self._last_transport: Transport | None = None
 
     def connect(self, kind: type[Transport]) -> Transport:
         """Return the transport for the current client."""
         transport, client = self._last_transport, resolve(self._client)
         if transport is None or transport.client is not client:
+            if self.keys.origin is not None:
+                self.keys.origin.settle()
             transport = self._last_transport = kind(client, self.shared)
         return transport
 
@@ -58,6 +117,16 @@ class FunctionCache:
                 raise
             self.shared.recorder.warn("%s runs without the cache, because there is no client: %s", self.keys.name, error)
             return None
+
+    def check_class(self, wrapper: object, args: tuple[Any, ...]) -> None:
+        """Raise TypeError if these are the arguments of a class method without its class."""
+        if next(iter(self.keys.signature.parameters), None) == "cls" and not (args and isinstance(args[0], type)):
+            if self._is_class_method is None:
+                self._is_class_method = is_in_plain_class_method(wrapper)
+            if self._is_class_method:
+                raise TypeError(
+                    f"{self.keys.name} became a class method outside of its class; pass the class as the first argument"
+                )
 
     def get_locally(self, transport: Transport, key: str, began: float) -> Any:
         """Return the local copy of a key's value, or `MISSING`."""
@@ -99,8 +168,9 @@ class FunctionCache:
     async def _fill(
         self, transport: Transport, key: str, reply: Any, began: float, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
-        compute, tags = partial(transport.run, self.function, args, kwargs), partial(self.keys.tags, args, kwargs)
-        return await Fill(transport, self._policy, key, began).get(compute, tags, reply=reply)
+        call, item = FunctionCall(self, type(transport), args, kwargs), Item(key, partial(self.keys.tags, args, kwargs))
+        await Batch(transport, self._policy, call.compute, began, call=call).resolve([item], reply)
+        return None if item.value is ABSENT else item.value
 
 
 class Wrapper(Generic[_P]):
@@ -110,6 +180,7 @@ class Wrapper(Generic[_P]):
         update_wrapper(self, cache.function, updated=())  # type: ignore[arg-type]
         self._cache = cache
         self._bound: tuple[object, ...] = ()
+        watch_class_body()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.__dict__.get("__wrapped__"), name)
@@ -127,6 +198,11 @@ class Wrapper(Generic[_P]):
         bound.__dict__ = attributes = self.__dict__.copy()
         attributes["_bound"], attributes["__wrapped__"] = (instance,), MethodType(attributes["__wrapped__"], instance)
         return bound
+
+    def _with_instance(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        if not self._bound:
+            self._cache.check_class(self, args)
+        return self._bound + args
 
     def cache_stats(self) -> Statistics:
         """Return the function's counters in this process."""
@@ -158,22 +234,32 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
         return result
 
     @overload
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> CachedFunction[_Q, _R]: ...
+    @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
-    def __get__(
-        self: CachedFunction[Concatenate[Any, _Q], _R], instance: object, owner: type | None = None
-    ) -> CachedFunction[_Q, _R]: ...
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> CachedFunction[_Q, _R]: ...
+    @overload
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
+    ) -> CachedFunction[_P, _R]: ...
+    @overload
+    def __get__(self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None) -> CachedFunction[_Q, _R]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
     def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
         """Return the key under which the result for these arguments is cached."""
-        return self._cache.keys.key(self._bound + args, kwargs)
+        return self._cache.keys.key(self._with_instance(args), kwargs)
 
     def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
         """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
-        return bool(run_sync(delete(self._cache.connect(SyncTransport), [self.key(*args, **kwargs)])))
+        return bool(
+            run_sync(delete(self._cache.connect(SyncTransport), self._cache.keys.all_keys(self._with_instance(args), kwargs)))
+        )
 
 
 class AsyncCachedFunction(AsyncWrapper[_P], Generic[_P, _R]):
@@ -185,19 +271,31 @@ class AsyncCachedFunction(AsyncWrapper[_P], Generic[_P, _R]):
         return result
 
     @overload
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> AsyncCachedFunction[_Q, _R]: ...
+    @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> AsyncCachedFunction[_Q, _R]: ...
+    @overload
+    def __get__(  # type: ignore[misc]
+        self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
+    ) -> AsyncCachedFunction[_P, _R]: ...
+    @overload
     def __get__(
-        self: AsyncCachedFunction[Concatenate[Any, _Q], _R], instance: object, owner: type | None = None
+        self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None
     ) -> AsyncCachedFunction[_Q, _R]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
     def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
         """Return the key under which the result for these arguments is cached."""
-        return self._cache.keys.key(self._bound + args, kwargs)
+        return self._cache.keys.key(self._with_instance(args), kwargs)
 
     async def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
         """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
-        return bool(await delete(self._cache.connect(AsyncioTransport), [self.key(*args, **kwargs)]))
+        return bool(
+            await delete(self._cache.connect(AsyncioTransport), self._cache.keys.all_keys(self._with_instance(args), kwargs))
+        )

@@ -2,35 +2,31 @@
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import re
-import sys
-from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping
-from collections.abc import Set as AbstractSet
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
-from fractions import Fraction
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from hashlib import blake2b
 from operator import itemgetter
-from pathlib import PurePath
 from string import Formatter
+from types import BuiltinMethodType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
-from uuid import UUID
 
+from .identity.origins import origin_of, origin_of_named
+from .identity.signatures import POSITIONAL, VARIADIC, Change, accepted_by, layers, signature_of
+from .identity.values import SIMPLE, canonical, find, import_name, is_identifiable, snapshot
 from .limits import CALL_SHAPES_MAX_COUNT
 
 Tag = str | bytes
 Tags = Tag | Iterable[Tag]
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 _Shape = tuple[Callable[[tuple[Any, ...]], Any], tuple[Any, ...]]
 """A function that picks the identifying values from a call's positional, named and default arguments; and those defaults."""
 
 _EMPTY_DIGEST: Final = blake2b(digest_size=16)
-_SIMPLE: Final = frozenset((type(None), bool, int, float, str, bytes))
-_IDENTIFIED_BY_STR: Final = (complex, Decimal, Fraction, UUID, PurePath, timedelta, range)
+_RECEIVERS: Final = ("self", "cls")
+_IGNORED: Final = object()
 _FIELD_ROOT: Final = re.compile(r"[^.\[]*")
 
 
@@ -41,69 +37,6 @@ def tag_list(tags: Tags) -> list[Tag]:
         if not isinstance(tag, str | bytes):
             raise TypeError(f"a tag must be a str or bytes, not a {type(tag).__qualname__}")
     return listed
-
-
-def _canonical(value: object) -> str:
-    """Return a text that identifies a value and its type. Raises TypeError if there is none that is stable across processes."""
-    kind = type(value)
-    if kind in _SIMPLE:
-        return ascii(value)
-    if hasattr(kind, "__cache_key__"):
-        content = _canonical(kind.__cache_key__(value))
-    elif isinstance(value, Enum):
-        content = _canonical(value.value)
-    elif isinstance(value, str):
-        content = ascii(str.__str__(value))
-    elif isinstance(value, bytes | bytearray | memoryview):
-        content = bytes(value).hex()
-    elif isinstance(value, date | time):
-        content = ascii(f"{value.isoformat()} {getattr(value, 'tzinfo', None)}")
-    elif isinstance(value, _IDENTIFIED_BY_STR):
-        content = ascii(str(value))
-    elif isinstance(value, type):
-        content = _class_name(value)
-    elif dataclasses.is_dataclass(value):
-        content = ",".join(_canonical(getattr(value, field.name)) for field in dataclasses.fields(value))
-    elif isinstance(value, tuple | list):
-        content = ",".join(map(_canonical, value))
-    elif isinstance(value, AbstractSet):
-        content = ",".join(sorted(map(_canonical, value)))
-    elif isinstance(value, OrderedDict):
-        content = _canonical(list(OrderedDict.items(value)))
-    elif isinstance(value, dict) or (isinstance(value, Mapping) and _is_standard(kind)):
-        # The `items` of other mappings may hide values, as those for the query strings of web frameworks do.
-        items = dict.items(value) if isinstance(value, dict) else value.items()
-        content = ",".join(sorted(f"{_canonical(name)}:{_canonical(item)}" for name, item in items))
-    else:
-        raise TypeError(f"cannot derive a cache key from a {kind.__qualname__}; use key= or ignore=, or define __cache_key__")
-    return f"{_class_name(kind)}({content})"
-
-
-def _is_standard(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] in sys.stdlib_module_names
-
-
-def _class_name(kind: type) -> str:
-    # The module of a standard type, such as pathlib's, changes between Python versions.
-    return kind.__qualname__ if _is_standard(kind) else f"{_import_name(kind.__module__)}.{kind.__qualname__}"
-
-
-def _import_name(module: str) -> str:
-    """Return the name under which other programs import a module. All scripts call themselves ``__main__``."""
-    if module not in ("__main__", "__mp_main__"):
-        return module
-    script = sys.modules.get(module)
-    spec = getattr(script, "__spec__", None)
-    return PurePath(getattr(script, "__file__", "__main__")).stem if spec is None else str(spec.name)
-
-
-def signature_of(function: Callable[..., object]) -> inspect.Signature:
-    """Return the signature of a function, whose annotations may name what is imported only for type checkers."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
 
 
 class CallKeys:
@@ -117,42 +50,80 @@ class CallKeys:
         ignore: str | Iterable[str],
         tags: Tags | Callable[..., Tags],
     ) -> None:
-        self._signature = signature_of(function)
         self.name: Final = name or _name_of(function)
         self._key = key
         self._ignored = {ignore} if isinstance(ignore, str) else set(ignore)
         self._tags = tags if callable(tags) else tag_list(tags)
-        parameters = self._signature.parameters
-        unknown = (self._ignored | _fields_in(() if callable(self._tags) else self._tags)) - parameters.keys()
+        self._reported = signature_of(function)
+        self._signature, self._change = accepted_by(function, self._ignored)
+        self.signature: Final = self._reported if self._change is Change.UNKNOWN else self._signature
+        """The parameters that tags and the ids of a batch refer to."""
+        parameters, instances = self._signature.parameters, _instances_of(function)
+        unknown = self._ignored - {*parameters, *self._reported.parameters, *instances, *_receiver_of(function)}
+        unknown |= _fields_in(() if callable(self._tags) else self._tags) - self.signature.parameters.keys()
         if unknown:
             raise ValueError(f"{self.name} has no parameter {min(unknown)!r}")
+        self._check_key_function()
+        self._instances = () if name else self._identifying_instances(function, instances)
+        self.origin: Final = (
+            origin_of_named(function, instances, self._ignored) if name else origin_of(function, self.name, key, instances.values())
+        )
+        # Code that is given a function and its arguments may supply the first one, as a decorator does.
+        positional = [each.name for each in parameters.values() if each.kind in POSITIONAL]
+        first = next((position for position, each in enumerate(positional) if each not in _RECEIVERS), None)
+        is_doubtful = self._change is Change.INDIRECT and first is not None and self.ignores(positional[first])
+        self._doubtful = (first or 0, len(positional)) if is_doubtful else None
         # `Signature.bind` takes longer than a local hit may. So each shape of a call is bound once, to positions.
         self._shapes: dict[object, _Shape] = {}
-        self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters.values())
+        self._is_variadic = any(each.kind in VARIADIC for each in parameters.values())
+        self._is_plain = not (self._is_variadic or self._instances or self._doubtful or self._change >= Change.KNOWN)
         self._defaults = {name: each.default for name, each in parameters.items() if each.default is not each.empty}
         self._keyword_only = [name for name, each in parameters.items() if each.kind is each.KEYWORD_ONLY]
-        # The parameters that the key depends on: in the order of the key function, or in that of `_canonical` for a dict.
+        # The parameters that the key depends on: in the order of the key function, or in that of `canonical` for a dict.
         self._identifying = list(parameters) if key else sorted(parameters.keys() - self._ignored, key=ascii)
         self._template = "dict(" + ",".join(f"{name!a}:%s" for name in self._identifying) + ")"
         self._simple_template = self._template.replace("%s", "%a")
+
+    def _check_key_function(self) -> None:
+        if self._key is not None and self._change is Change.UNKNOWN:
+            own, reported = (
+                [name for name in each if name not in _RECEIVERS][:1] for each in (_names_of(self._key), self._reported.parameters)
+            )
+            if own == reported and own and own[0] not in self._signature.parameters:
+                raise ValueError(
+                    f"a decorator changes the arguments of {self.name}, so key= may not get {own[0]!r}; "
+                    "put @cached below that decorator, or give its wrapper a __signature__"
+                )
+
+    def _identifying_instances(self, function: Any, instances: Mapping[str, object]) -> tuple[object, ...]:
+        """Return the objects of bound methods that belong in the keys. Raises ValueError if one cannot be identified."""
+        named = find(function.__module__, function.__qualname__.rpartition(".")[0])
+        identifying = {name: each for name, each in instances.items() if name not in self._ignored and each is not named}
+        for name, each in identifying.items():
+            if not is_identifiable(each):
+                raise ValueError(
+                    f"{self.name} is bound to an object that has no name of its own; define __cache_key__, pass name= with "
+                    f"a name for this object, or pass ignore={name!r} if all objects give the same results"
+                )
+        return tuple(identifying.values())
 
     def key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the key of a call. It does not depend on whether an argument is positional, named or a default."""
         shape_name = (len(args), *kwargs) if kwargs else len(args)
         shape = self._shapes.get(shape_name) or self._add_shape(shape_name, len(args), kwargs)
         if shape is None:
-            text = _canonical(self._identity(self._bind(args, kwargs)))
+            text = self._identity(args, kwargs)
         else:
             pick, defaults = shape
             values = pick((*args, *kwargs.values(), *defaults) if kwargs else args + defaults)
             if self._key is not None:
                 count = len(values) - len(self._keyword_only)
                 named = dict(zip(self._keyword_only, values[count:], strict=True)) if self._keyword_only else {}
-                text = _canonical(self._key(*values[:count], **named))
+                text = canonical(self._key(*values[:count], **named))
             else:
                 for value in values:
-                    if type(value) not in _SIMPLE:
-                        text = self._template % tuple(map(_canonical, values))
+                    if type(value) not in SIMPLE:
+                        text = self._template % tuple(map(canonical, values))
                         break
                 else:
                     text = self._simple_template % values
@@ -160,17 +131,72 @@ class CallKeys:
         digest.update(text.encode())
         return f"{self.name}:{digest.hexdigest()}"
 
+    def all_keys(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[str]:
+        """Return the keys to invalidate for a call. If a wrapper is not understood, each way to spell the call has its own."""
+        keys = [self.key(args, kwargs)]
+        if self._change is Change.UNKNOWN:
+            with suppress(TypeError):
+                for spelling in _spellings(self._reported.bind(*args, **kwargs)):
+                    with suppress(TypeError):
+                        keys.append(self.key(*spelling))
+        return list(dict.fromkeys(keys))
+
     def ignores(self, parameter: str) -> bool:
         """Return whether a parameter is left out of the keys."""
         return self._key is None and parameter in self._ignored
 
-    def _identity(self, call: inspect.BoundArguments) -> object:
+    def snapshot(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
+        """Return the arguments of a call, with copies of the data that identifies it."""
+        names = [each.name for each in self.signature.parameters.values() if each.kind in POSITIONAL]
+        shared = {*self._ignored, *_RECEIVERS}
+        values: dict[int | str, Any] = dict([*enumerate(args), *kwargs.items()])
+        kept = shared | {position for position, name in enumerate(names) if name in shared}
+        values |= {place: snapshot(value) for place, value in values.items() if place not in kept}
+        return tuple(values[position] for position in range(len(args))), {name: values[name] for name in kwargs}
+
+    def _identity(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        call = _bind(self._signature, args, kwargs)
         if self._key is not None:
-            return self._key(*call.args, **call.kwargs)
-        return {name: value for name, value in call.arguments.items() if name not in self._ignored}
+            text = canonical(self._apply(self._key, call))
+        elif self._change >= Change.KNOWN:
+            text = self._wrapped_identity(call)
+        else:
+            text = self._text_of(call)
+        if self._doubtful is not None and self._doubtful[0] < len(args) < self._doubtful[1]:
+            with suppress(TypeError):  # a connection or session is what the application means to ignore
+                text += f";{canonical(args[self._doubtful[0]])}"
+        return f"{canonical(self._instances)}.{text}" if self._instances else text
+
+    def _text_of(self, call: inspect.BoundArguments) -> str:
+        return canonical({name: value for name, value in call.arguments.items() if name not in self._ignored})
+
+    def _wrapped_identity(self, call: inspect.BoundArguments) -> str:
+        """Identify a call of a wrapper that changes its arguments.
+
+        Earlier releases bound it to the reported signature. Of all calls that they gave one key, the shortest keeps it.
+        """
+        call.arguments.update(dict.fromkeys(self._ignored & call.arguments.keys(), _IGNORED))
+        args, kwargs = _shortest(call)
+        kwargs = {name: value for name, value in kwargs.items() if name not in self._ignored}
+        if args and any(name in _RECEIVERS and name in self._ignored for name in list(self._reported.parameters)[:1]):
+            args = (_IGNORED, *args[1:])
+        with suppress(TypeError):
+            reported = self._reported.bind(*args, **kwargs)
+            is_aligned = all((value is _IGNORED) == (name in self._ignored) for name, value in reported.arguments.items())
+            shortest_args, shortest_kwargs = _shortest(reported)
+            if is_aligned and len(shortest_args) == len(args) and shortest_kwargs.keys() == kwargs.keys():
+                reported.apply_defaults()
+                return self._text_of(reported)
+        return canonical([{position: value for position, value in enumerate(args) if value is not _IGNORED}, kwargs])
+
+    def _apply(self, function: Callable[..., Any], call: inspect.BoundArguments) -> Any:
+        """Call a key or tags function. If it has parameters that a wrapper supplies, they are None."""
+        if self._change is Change.KNOWN and (self._reported.parameters.keys() - call.arguments.keys()) & _names_of(function).keys():
+            call = inspect.BoundArguments(self._reported, {name: call.arguments.get(name) for name in self._reported.parameters})
+        return function(*call.args, **call.kwargs)
 
     def _add_shape(self, shape_name: object, count: int, keywords: Iterable[str]) -> _Shape | None:
-        if self._is_variadic or len(self._shapes) >= CALL_SHAPES_MAX_COUNT:
+        if not self._is_plain or len(self._shapes) >= CALL_SHAPES_MAX_COUNT:
             return None
         positions = dict(self._signature.bind(*range(count), **{name: count + i for i, name in enumerate(keywords)}).arguments)
         defaults = {name: value for name, value in self._defaults.items() if name not in positions}
@@ -183,22 +209,80 @@ class CallKeys:
 
     def tags(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[Tag]:
         """Return the tags of a call."""
-        call = self._bind(args, kwargs)
+        if not self._tags:
+            return []
+        call = _bind(self.signature, args, kwargs)
         if callable(self._tags):
-            return tag_list(self._tags(*call.args, **call.kwargs))
+            return tag_list(self._apply(self._tags, call))
         return [tag.format_map(call.arguments) if isinstance(tag, str) else tag for tag in self._tags]
 
-    def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
-        call = self._signature.bind(*args, **kwargs)
-        call.apply_defaults()
-        return call
+
+def _bind(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
+    call = signature.bind(*args, **kwargs)
+    call.apply_defaults()
+    return call
+
+
+def _shortest(call: inspect.BoundArguments) -> Arguments:
+    """Return the arguments of a call without those that equal their defaults, and by position as far as possible."""
+    parameters, given = call.signature.parameters, dict(call.arguments)
+    has_more = any(parameters[name].kind is inspect.Parameter.VAR_POSITIONAL and value for name, value in given.items())
+    for name, value in reversed(call.arguments.items()):
+        parameter = parameters[name]
+        can_be_left_out = parameter.kind is parameter.KEYWORD_ONLY or not has_more
+        if (
+            can_be_left_out
+            and parameter.default is not parameter.empty
+            and (value is _IGNORED or _is_same(value, parameter.default))
+        ):
+            del given[name]
+        elif parameter.kind is parameter.POSITIONAL_ONLY:
+            has_more = True
+    shortest = inspect.BoundArguments(call.signature, given)
+    return shortest.args, shortest.kwargs
+
+
+def _is_same(value: object, default: object) -> bool:
+    with suppress(TypeError):
+        return value is default or (type(value) is type(default) and canonical(value) == canonical(default))
+    return False
+
+
+def _spellings(call: inspect.BoundArguments) -> Iterator[Arguments]:
+    """Yield a call with and without its defaults, and with each number of positional arguments."""
+    call.apply_defaults()
+    for args, kwargs in (_shortest(call), (call.args, call.kwargs)):
+        for count in range(len(args) + 1):
+            yield args[:count], {**dict(list(zip(call.signature.parameters, args, strict=False))[count:]), **kwargs}
+
+
+def _names_of(function: Callable[..., object]) -> Mapping[str, object]:
+    try:
+        return signature_of(function).parameters
+    except ValueError:  # some built-in functions have no signature
+        return {}
+
+
+def _instances_of(function: Callable[..., object]) -> dict[str, object]:
+    """Return the objects that a callable and those within it are bound to, by the name of their parameter."""
+    instances: dict[str, object] = {}
+    for layer in layers(function):
+        if type(layer) in (MethodType, BuiltinMethodType, MethodWrapperType) and not isinstance(layer.__self__, ModuleType | None):
+            name = next(iter(_names_of(layer.__func__)), "self") if type(layer) is MethodType else "self"
+            instances[name + "_" * len(instances)] = layer.__self__
+    return instances
+
+
+def _receiver_of(function: Callable[..., object]) -> tuple[str, ...]:
+    """Return ``self`` for a callable object."""
+    return () if hasattr(layers(function)[-1], "__qualname__") else ("self",)
 
 
 def _name_of(function: Callable[..., object]) -> str:
     name = getattr(function, "__qualname__", "<lambda>")
     if name.endswith("<lambda>"):
         raise ValueError(f"{function!r} has no name of its own; pass name=")
-    return f"{_import_name(function.__module__)}.{name}"
+    return f"{import_name(function.__module__)}.{name}"
 
 
 def _fields_in(templates: Iterable[Tag]) -> set[str]:

@@ -14,6 +14,10 @@ CACHED_BLOCK_SECONDS: Final = 1.0
 CACHED_BLOCKED_MAX_COUNT: Final = 32
 """The waits at the server of one process, which also take at most half of a connection pool. Further keys are polled."""
 CACHED_POLL_SECONDS: Final = 0.05
+NESTED_WAIT_SECONDS: Final = 1.0
+"""The longest wait for another process that may itself wait for the caller's leases. The caller then computes the value too."""
+NOTICE_MAX_BYTES: Final = 1 << 16
+"""The largest pickled exception that is passed to other processes."""
 CACHED_POOL_RETRY_SECONDS: Final = 0.01
 """The pause before another attempt while the client's connection pool is exhausted."""
 
@@ -59,6 +63,12 @@ LOCAL_VALUE_MAX_BYTES: Final = 1 << 20
 LOCAL_PENDING_MAX_COUNT: Final = 1000
 """The keys per node that wait to be copied. A further key is copied after a later hit."""
 
+# Keys
+ORIGIN_DEPTH_MAX_COUNT: Final = 4
+ORIGIN_ITEMS_MAX_COUNT: Final = 1000
+"""The nesting and the size of the collections in a closure that are compared by content. Others are compared by identity."""
+ORIGINS_MAX_COUNT: Final = 100
+"""The closures per name whose objects are remembered. A further closure over such objects shares its values with no other."""
 CALL_SHAPES_MAX_COUNT: Final = 64
 """The combinations of positional and named arguments per function that are bound once. Others are bound at each call."""
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Hashable, MutableMapping
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator, MutableMapping
 from dataclasses import dataclass
+from logging import Logger
+from types import FunctionType, ModuleType
 from typing import Any, Final, Protocol
 
 from .forking import ProcessState
+from .identity.values import reachable
 from .invalidations import own_invalidations
 from .keys import Tag
 
@@ -33,6 +36,13 @@ class Copy:
     names: tuple[Tag, ...]  # the key and its tags
     invalidations: int  # the count of this process's invalidations that are known not to concern it
     value: Any = MISSING  # deserialized by the first hit, so that no application code runs in the tracking thread
+    is_consumable: bool = False  # reading the value changes it, so each hit deserializes its own
+
+
+def _is_consumable(value: object) -> bool:
+    """Return whether a value is or holds an iterator, which includes files."""
+    parts = reachable(value, lambda each: not isinstance(each, type | ModuleType | FunctionType | Logger))
+    return any(issubclass(kind, Iterator | AsyncIterator) for kind in set(map(type, parts)))
 
 
 class LocalTier(ProcessState):
@@ -67,12 +77,16 @@ class LocalTier(ProcessState):
             if own_invalidations.include(copy.names, copy.invalidations):
                 return MISSING
             copy.invalidations = count
-        if copy.value is MISSING:
-            try:
-                copy.value = self._loads(copy.data)
-            except Exception:  # noqa: BLE001 - the read from the server handles it
-                return MISSING
-        return copy.value
+        if copy.value is not MISSING:
+            return copy.value
+        try:
+            value = self._loads(copy.data)
+        except Exception:  # noqa: BLE001 - the read from the server handles it
+            return MISSING
+        copy.is_consumable = copy.is_consumable or _is_consumable(value)
+        if not copy.is_consumable:
+            copy.value = value
+        return value
 
     def put(self, key: CopyKey, copy: Copy) -> None:
         """Add a copy."""

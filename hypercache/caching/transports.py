@@ -26,6 +26,7 @@ from redis.client import NEVER_DECODE
 
 from .clients import address_of, connection_limit, is_async, is_cluster
 from .forking import ProcessState
+from .identity.origins import Origin
 from .limits import (
     CACHED_BLOCKED_MAX_COUNT,
     CACHED_POLL_SECONDS,
@@ -49,6 +50,7 @@ RACE_ERRORS: Final = (OSError, AttributeError, LookupError)
 """What some versions of redis-py raise if they close a connection or reload the slots while another request is running."""
 CLIENT_ERRORS: Final = (exceptions.RedisError, exceptions.RedisClusterException, RuntimeError, TypeError, ValueError, *RACE_ERRORS)
 """What redis-py raises. Others, such as Celery's time limits, come from signal handlers and must reach the caller."""
+_REFRESH_THREAD: Final = "hypercache-refresh"
 _UNDECODED: Final = {NEVER_DECODE: True}
 _EAGER: Final[dict[str, Any]] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
 
@@ -78,16 +80,33 @@ class _Usage(ProcessState):
     def _reset(self) -> None:
         self.blocked: set[object] = set()  # the calls that occupy a connection while they wait
         self.refresh_threads = threading.Semaphore(REFRESH_THREADS_MAX_COUNT)
-        self.refresh_tasks: set[asyncio.Future[None]] = set()
+        self.refresh_tasks: dict[asyncio.Future[Any], Callable[[], object]] = {}  # each with what to call if it is aborted
 
 
 _usage: Final = _Usage()
 
 
+def end_abandoned_refreshes() -> None:
+    """Abort the refreshes whose event loop was closed without cancelling them."""
+    for task in list(_usage.refresh_tasks):
+        if task.get_loop().is_closed():
+            _end_refresh(task)
+
+
+def _end_refresh(task: asyncio.Future[Any]) -> None:
+    on_abort = _usage.refresh_tasks.pop(task, None)
+    if on_abort is not None and (task.cancelled() or not task.done()):
+        on_abort()
+
+
 class SharedState(ProcessState):
     """State shared by the concurrent calls of one cached function or cache backend."""
 
-    def __init__(self, name: str = "", local: LocalTier | None = None, *, skips_outages: bool = False) -> None:
+    def __init__(
+        self, name: str = "", local: LocalTier | None = None, *, skips_outages: bool = False, origin: Origin | None = None
+    ) -> None:
+        self.origin: Final = origin
+        self.refreshes_in_caller = False  # once, because the last refresh could not finish in the background
         self.recorder: Final = Recorder(name)
         self.local: Final = local
         self.skips_outages: Final = skips_outages  # whether calls obey the circuit breakers
@@ -129,10 +148,18 @@ class Transport(ABC):
         """Return the replies or errors of commands, with one round trip per node. A cancelled call releases its new leases."""
 
     @abstractmethod
-    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup | None = None) -> Any:
+    async def wait(
+        self,
+        key: str,
+        seconds: float,
+        fetch: Command,
+        block_ms: int,
+        cleanup: Cleanup | None = None,
+        is_over: Callable[[], bool] = bool,
+    ) -> Any:
         """Run ``fetch`` after the other callers that wait for a key, and wait up to ``block_ms`` for a value or a token.
 
-        Return the reply, or None if the other callers take over ``seconds``.
+        Return the reply, or None if the other callers take over ``seconds``, or if ``is_over`` is true after them.
         """
 
     @abstractmethod
@@ -144,8 +171,11 @@ class Transport(ABC):
         """Wait."""
 
     @abstractmethod
-    def refresh(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
-        """Start work in the background, with the caller's context variables. Return False if too much is running."""
+    def refresh(self, work: Callable[[], Coroutine[Any, Any, object]], on_abort: Callable[[], object] = bool) -> bool:
+        """Start work in the background, with the caller's context variables. Return False if too much is running.
+
+        ``on_abort`` is called if the work ends with its event loop.
+        """
 
     @abstractmethod
     def probe(self, work: Callable[[Transport], Coroutine[Any, Any, None]], on_abort: Callable[[], None]) -> None:
@@ -154,6 +184,11 @@ class Transport(ABC):
     @abstractmethod
     async def _request(self, send: Callable[[], Any], *, blocks: bool = False) -> Any:
         """Call a function that uses the client, and return its reply."""
+
+    async def tags_and_values(self, keys: Sequence[str]) -> list[Any]:
+        """Return the tags and then the value of each key, or errors."""
+        commands: list[Command] = [command for key in keys for command in (("HYPERCACHE.TAG", "LIST", key), ("GET", key))]
+        return [await self.execute(command) for command in commands] if self._is_cluster else await self.pipeline(commands)
 
     def node_of(self, key: Any) -> Hashable:
         """Return the name of a key's circuit breaker."""
@@ -227,6 +262,34 @@ def _start_thread(work: Callable[[], object], name: str, *, daemon: bool) -> boo
     return True
 
 
+def start_refresh_thread(work: Callable[[], Coroutine[Any, Any, object]]) -> bool:
+    """Like `Transport.refresh`. The process waits for the thread when it exits, so that no lease is left behind."""
+    threads, context = _usage.refresh_threads, contextvars.copy_context()
+
+    def run() -> None:
+        try:
+            context.run(run_sync, work())
+        finally:
+            threads.release()
+
+    if not threads.acquire(blocking=False):
+        return False
+    if not (started := _start_thread(run, _REFRESH_THREAD, daemon=False)):
+        threads.release()
+    return started
+
+
+def _join_refresh_threads() -> None:
+    for thread in threading.enumerate():
+        if thread.name == _REFRESH_THREAD and thread.is_alive():
+            thread.join()
+
+
+# Thread pools, which asyncio needs even to resolve a name, refuse work once the main thread has ended. This hook runs first.
+with suppress(AttributeError, RuntimeError):
+    threading._register_atexit(_join_refresh_threads)  # type: ignore[attr-defined]
+
+
 class SyncTransport(Transport):
     """Blocks the calling thread."""
 
@@ -248,13 +311,21 @@ class SyncTransport(Transport):
         """See `Transport.pipeline`."""
         return list(self._send_all(commands))
 
-    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup | None = None) -> Any:
+    async def wait(
+        self,
+        key: str,
+        seconds: float,
+        fetch: Command,
+        block_ms: int,
+        cleanup: Cleanup | None = None,
+        is_over: Callable[[], bool] = bool,
+    ) -> Any:
         """See `Transport.wait`."""
         lock = self.shared.lock(key, threading.Lock)
         if not lock.acquire(timeout=seconds):
             return None
         try:
-            return await self._block_or_poll(fetch, block_ms)
+            return None if is_over() else await self._block_or_poll(fetch, block_ms)
         finally:
             lock.release()
 
@@ -268,21 +339,9 @@ class SyncTransport(Transport):
         """See `Transport.sleep`."""
         time.sleep(seconds)
 
-    def refresh(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
-        """See `Transport.refresh`. The process waits for the thread when it exits, so that no lease is left behind."""
-        threads, context = _usage.refresh_threads, contextvars.copy_context()
-
-        def run() -> None:
-            try:
-                context.run(run_sync, work())
-            finally:
-                threads.release()
-
-        if not threads.acquire(blocking=False):
-            return False
-        if not (started := _start_thread(run, "hypercache-refresh", daemon=False)):
-            threads.release()
-        return started
+    def refresh(self, work: Callable[[], Coroutine[Any, Any, object]], on_abort: Callable[[], object] = bool) -> bool:
+        """See `Transport.refresh`."""
+        return start_refresh_thread(work)
 
     def probe(self, work: Callable[[Transport], Coroutine[Any, Any, None]], on_abort: Callable[[], None]) -> None:
         """See `Transport.probe`."""
@@ -320,7 +379,15 @@ class AsyncioTransport(Transport):
         """See `Transport.pipeline`."""
         return list(await self._shield(lambda sent: self._request(partial(self._send_all, sent)), list(commands), None))
 
-    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup | None = None) -> Any:
+    async def wait(
+        self,
+        key: str,
+        seconds: float,
+        fetch: Command,
+        block_ms: int,
+        cleanup: Cleanup | None = None,
+        is_over: Callable[[], bool] = bool,
+    ) -> Any:
         """See `Transport.wait`."""
         lock = self.shared.lock((asyncio.get_running_loop(), key), asyncio.Lock)
         try:
@@ -329,7 +396,7 @@ class AsyncioTransport(Transport):
         except TimeoutError:
             return None
         try:
-            return await self._shield(partial(self._block_or_poll, block_ms=block_ms), fetch, cleanup)
+            return None if is_over() else await self._shield(partial(self._block_or_poll, block_ms=block_ms), fetch, cleanup)
         finally:
             lock.release()
 
@@ -346,13 +413,13 @@ class AsyncioTransport(Transport):
         """See `Transport.sleep`."""
         await asyncio.sleep(seconds)
 
-    def refresh(self, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
+    def refresh(self, work: Callable[[], Coroutine[Any, Any, object]], on_abort: Callable[[], object] = bool) -> bool:
         """See `Transport.refresh`."""
         tasks = _usage.refresh_tasks
-        tasks -= {task for task in tasks.copy() if task.get_loop().is_closed()}
         if has_room := len(tasks) < REFRESH_TASKS_MAX_COUNT:
-            tasks.add(task := asyncio.ensure_future(work()))
-            task.add_done_callback(tasks.discard)
+            task = asyncio.ensure_future(work())
+            tasks[task] = partial(contextvars.copy_context().run, on_abort)
+            task.add_done_callback(_end_refresh)
         return has_room
 
     def probe(self, work: Callable[[Transport], Coroutine[Any, Any, None]], on_abort: Callable[[], None]) -> None:

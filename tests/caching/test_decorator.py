@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import timedelta
+from functools import wraps
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import redis
 import redis.asyncio
 
-from hypercache import cached, invalidate_tags
+from hypercache import cached, cached_batch, invalidate_tags
 from hypercache.caching import fill
-from tests.caching.support import Application, active_leases, commands
+from tests.caching.support import Application, active_leases, commands, copy_locally
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
@@ -55,7 +58,7 @@ def test_concurrent_tasks_compute_once(node: NodeProcess, client: redis.Redis, k
     async def main() -> None:
         own = None if kind == "default" else connect(redis.asyncio, node, kind)
 
-        @cached(own, ttl=60, tags=lambda number: f"n:{number}", serializer=json)
+        @cached(own, ttl=60, tags=lambda number: f"n:{number}", serializer=json, name="square")
         async def square(number: int) -> int:
             calls.append(number)
             while not client.info("clients")["blocked_clients"]:
@@ -73,7 +76,7 @@ def test_concurrent_tasks_compute_once(node: NodeProcess, client: redis.Redis, k
     asyncio.run(main())
 
 
-def test_threads_wait_on_one_connection_and_take_over_after_an_exception(client: redis.Redis) -> None:
+def test_threads_wait_on_one_connection_and_take_over_after_an_interruption(client: redis.Redis) -> None:
     calls = []
 
     @cached(client, ttl=60)
@@ -81,12 +84,12 @@ def test_threads_wait_on_one_connection_and_take_over_after_an_exception(client:
         calls.append(threading.get_ident())
         wait_until(lambda: client.info("clients")["blocked_clients"] == 1, what="a waiter")
         if len(calls) == 1:
-            raise LookupError
+            raise SystemExit
         return "done"
 
     with ThreadPoolExecutor(8) as pool:
         futures = [pool.submit(report) for _ in range(8)]
-    assert sorted(repr(each.exception() or each.result()) for each in futures) == [*["'done'"] * 7, "LookupError()"]
+    assert sorted(repr(each.exception() or each.result()) for each in futures) == [*["'done'"] * 7, "SystemExit()"]
     assert len(calls) == 2
 
 
@@ -246,3 +249,96 @@ def test_malformed_sentinel_url_is_refused_without_its_password(rest: str, monke
     with pytest.raises(ValueError, match=r"^a Sentinel URL must have the form \S+$") as caught:
         cached(ttl=60, name="f")(lambda: 1)()
     assert "secret" not in str(caught.value)
+
+
+def test_class_and_static_methods_are_invalidated(client: redis.Redis) -> None:
+    class Users:
+        @classmethod
+        @cached(client, ttl=60)
+        def name(cls, id: int, language: str = "en") -> str:  # noqa: A002
+            return cls.__name__
+
+        @classmethod
+        @cached_batch(client, ttl=60)
+        async def names(cls, ids: list[int], language: str = "en") -> dict[int, str]:
+            return dict.fromkeys(ids, cls.__name__)
+
+        @staticmethod
+        @cached(client, ttl=60)
+        def rate(currency: str) -> int:
+            return 1
+
+    class Admins(Users): ...
+
+    assert (Users.name(7, "de"), Admins.name(7, "de"), Users().rate("EUR")) == ("Users", "Admins", 1)
+    assert (Users.name.invalidate(7, "de"), Admins().name.invalidate(7, "de"), Users.rate.invalidate("EUR")) == (True,) * 3
+    assert (asyncio.run(Admins.names([7], "de")), asyncio.run(Admins.names.invalidate([7], "de"))) == ({7: "Admins"}, 1)
+    assert client.dbsize() == 0
+
+
+def test_invalidation_finds_each_spelling_of_a_call_through_an_obscure_wrapper(client: redis.Redis) -> None:
+    def name(number: int, language: str = "en") -> None: ...
+
+    function = cached(client, ttl=60)(wraps(name)(lambda *args, **kwargs: name(*list(args), **kwargs)))
+    function(7), function(7, "en"), function(number=7), function(7, language="en"), function(8)
+    assert (function.invalidate(language="en", number=7), client.keys()) == (True, [function.key(8).encode()])
+
+
+class Extension:
+    """Forwards to a client that is bound later, as the extensions of Flask do."""
+
+    target: Any = None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.target, name)
+
+
+class LocalProxy(Extension):
+    """Like Werkzeug's, it is callable, raises while it is unbound, and has the class of its target."""
+
+    def __getattr__(self, name: str) -> Any:
+        if self.target is None:
+            raise RuntimeError("working outside of an application context")
+        return getattr(self.target, name)
+
+    def __call__(self) -> Any:
+        return self.target()
+
+    __class__ = property(lambda self: self.__getattr__("__class__"))  # type: ignore[assignment]
+
+
+@pytest.mark.parametrize("kind", [Extension, LocalProxy])
+def test_client_and_serializer_may_be_bound_after_decoration(client: redis.Redis, app: Application, kind: Any) -> None:
+    lazy, serializer, runs = kind(), kind(), itertools.count()
+    function = app.cached(lazy, ttl=60, serializer=serializer, local=10, fail_open=False)(lambda: next(runs))
+    batch = app.cached_batch(lazy, ttl=60, fail_open=False)(lambda ids: dict.fromkeys(ids))
+    lazy.target, serializer.target = app.connect(), json
+    copy_locally(function)
+    assert (function(), batch([1]), client.dbsize()) == (0, {1: None}, 2)
+    lazy.target = app.connect(db=1)
+    assert (function(), function.invalidate(), client.dbsize()) == (1, True, 2)
+
+
+def test_result_is_not_stored_if_the_arguments_change_before_the_function_runs(client: redis.Redis) -> None:
+    @cached(client, ttl=60)
+    async def search(query: dict[str, int]) -> int:
+        return query["page"]
+
+    async def main() -> list[int]:
+        task = asyncio.ensure_future(search(query := {"page": 1}))
+        await asyncio.sleep(0)
+        query["page"] += 1
+        return [await task, await search({"page": 1})]
+
+    assert asyncio.run(main()) == [2, 1]
+
+
+def test_function_that_changes_its_arguments_is_cached(client: redis.Redis, app: Application) -> None:
+    function = app.cached(ttl=60)(lambda query: query.pop("page"))
+    assert (function({"page": 1}), function({"page": 1}), function.cache_stats().hits) == (1, 1, 1)
+
+
+def test_caller_gets_the_iterator_that_the_serializer_has_consumed(client: redis.Redis, app: Application) -> None:
+    serializer = SimpleNamespace(dumps=lambda value: json.dumps(list(value)), loads=lambda data: iter(json.loads(data)))
+    function = app.cached(ttl=60, serializer=serializer)(lambda: iter([1]))
+    assert [list(function()), list(function())] == [[1], [1]]

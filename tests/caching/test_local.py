@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import itertools
 import pickle
 import sys
 import threading
 import time
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -183,3 +185,14 @@ def test_missing_library_is_named_at_decoration(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setitem(sys.modules, "cachetools", None)
     with pytest.raises(ModuleNotFoundError, match="requires cachetools: install the extra 'local'"):
         cached(ttl=1, local=1, name="f")(lambda: 0)
+
+
+@pytest.mark.parametrize(
+    "wrap", [lambda rows: rows, lambda rows: {"pages": [SimpleNamespace(rows=rows)]}], ids=["result", "within the result"]
+)
+@pytest.mark.parametrize("make", [lambda: iter([b"a"]), lambda: map(bytes, [b"a"]), lambda: io.BytesIO(b"a")])
+def test_each_local_hit_gets_its_own_iterator(client: redis.Redis, app: Application, make: Any, wrap: Any) -> None:
+    function = app.cached(ttl=60, local=10)(lambda: wrap(make()))
+    copy_locally(function)
+    results = [function() for _ in range(3)]
+    assert [list(each["pages"][0].rows if isinstance(each, dict) else each) for each in results] == [[b"a"]] * 3

@@ -109,23 +109,18 @@ def test_call_does_not_join_a_computation_that_its_process_has_invalidated(app: 
     assert early.result() == "old"
 
 
-def test_waiter_takes_over_after_an_exception(app: Application) -> None:
+def test_waiters_share_an_exception(app: Application) -> None:
     calls = []
 
     @app.cached(app.connect(port=free_port()), ttl=60)
     def report() -> str:
         calls.append(1)
         wait_for_waiters(report, 8)
-        if len(calls) == 1:
-            raise LookupError
-        return "done"
+        raise LookupError
 
     with ThreadPoolExecutor(8) as pool:
         futures = [pool.submit(report) for _ in range(8)]
-    assert (sorted(repr(each.exception() or each.result()) for each in futures), calls) == (
-        [*["'done'"] * 7, "LookupError()"],
-        [1, 1],
-    )
+    assert ([repr(each.exception()) for each in futures], calls) == (["LookupError()"] * 8, [1])
 
 
 def test_cancelled_tasks_do_not_affect_the_others() -> None:

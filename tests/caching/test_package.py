@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from hypercache import limits as server_limits
 from hypercache.caching import limits
 
@@ -42,3 +44,14 @@ def test_limits_keep_their_released_names_without_redis_py(tmp_path: Path) -> No
 
 def test_longest_lease_is_that_of_the_server() -> None:
     assert limits.FILL_LEASE_MAX_SECONDS == server_limits.FILL_LEASE_MAX_SECONDS
+
+
+@pytest.mark.slow
+def test_mypy_accepts_the_calls_of_all_kinds_of_method(tmp_path: Path) -> None:
+    shutil.copytree(FOLDER, tmp_path / "hypercache" / "caching")
+    shutil.copy(Path(__file__).with_name("typed_calls.py"), tmp_path)
+    (tmp_path / "hypercache" / "__init__.py").touch()
+    program = (
+        "from mypy.main import main; main(args=['--strict', '--follow-imports=silent', '--no-error-summary', 'typed_calls.py'])"
+    )
+    assert run(program, tmp_path) == ("", "")

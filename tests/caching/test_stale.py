@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import pickle
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -18,7 +22,7 @@ import redis.asyncio
 from hypercache import cached
 from hypercache.caching import fill, limits
 from tests.caching.support import Application, active_leases, commands
-from tests.conftest import wait_until
+from tests.conftest import NodeProcess, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
 
@@ -154,17 +158,121 @@ def test_background_refreshes_are_limited(client: redis.Redis, app: Application,
     wait_until(lambda: function(limit + 2) != old[-1] and not active_leases(client))
 
 
-def test_refresh_that_ends_with_its_event_loop_releases_its_lease(client: redis.Redis) -> None:
-    @cached(client, ttl=100, stale=100, background=True, serializer=json)
-    async def never() -> None:
-        await asyncio.Future()
+@pytest.mark.parametrize("ending", ["run", "close"])
+@pytest.mark.parametrize("module", [redis, redis.asyncio])
+def test_refresh_outlives_its_event_loop(node: NodeProcess, client: redis.Redis, module: Any, ending: str) -> None:
+    own, request, finish = ContextVar[Any]("client"), ContextVar[int]("request"), threading.Event()
 
-    client.set(never.key(), 1, ex=100)
-    assert (asyncio.run(never()), active_leases(client)) == (1, 0)
+    @cached(own.get, ttl=100, stale=100, background=True, serializer=json, name="f", lease=60)
+    async def version() -> int:
+        while not finish.is_set():
+            await asyncio.sleep(0.01)
+        return request.get()
+
+    async def main(number: int) -> int:
+        request.set(number), own.set(connected := module.Redis(port=node.resp_port))
+        try:
+            return await version()
+        finally:
+            connected.close() if module is redis else await connected.aclose()
+
+    def call(number: int) -> int:
+        if ending == "run":
+            return asyncio.run(main(number))
+        with closing(asyncio.new_event_loop()) as loop:
+            loop.set_exception_handler(lambda *_: None)  # the task is destroyed while it is pending
+            return loop.run_until_complete(main(number))
+
+    client.set(version.key(), 0, ex=100)
+    assert call(1) == 0
+    if ending == "close":
+        assert call(2) == 0
+    finish.set()
+    wait_until(lambda: client.get(version.key()) == b"1" and not active_leases(client), 30)
+    for thread in threading.enumerate():
+        if thread.name == "hypercache-refresh":
+            thread.join()
+
+
+PROGRAM = """
+import asyncio, json, sys, threading, redis
+from hypercache.caching import cached
+
+@cached(redis.Redis(port=int(sys.argv[1])), ttl=100, stale=100, background=True, serializer=json, name="f")
+async def version():
+    while not threading._SHUTTING_DOWN:
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(0.01)
+    return await asyncio.to_thread(int, "1")
+
+print(asyncio.run(version()))
+"""
+
+
+def test_refresh_finishes_before_the_process_exits(node: NodeProcess, client: redis.Redis) -> None:
+    client.set(key := cached(ttl=1, name="f")(lambda: 0).key(), 0, ex=100)
+    done = subprocess.run([sys.executable, "-c", PROGRAM, str(node.resp_port)], capture_output=True, text=True, check=True)
+    assert (done.stdout, done.stderr, client.get(key)) == ("0\n", "", b"1")
+
+
+def test_caller_refreshes_if_the_function_needs_its_event_loop(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fill, "REFRESH_RETRY_SECONDS", 0)
+
+    @cached(client, ttl=100, stale=100, background=True, serializer=json, ignore="loop")
+    async def version(loop: Any) -> int:
+        await asyncio.sleep(0.01)
+        assert loop is asyncio.get_running_loop()
+        return 1
+
+    async def main() -> int:
+        return await version(asyncio.get_running_loop())
+
+    client.set(version.key(None), 0, ex=100)
+    wait_until(lambda: asyncio.run(main()) == 1, 30)
+
+
+@dataclass
+class Query:
+    filters: dict[str, int]
+
+
+class Cursor:
+    def __init__(self, filters: dict[str, int]) -> None:
+        self.filters = filters
+
+    def __cache_key__(self) -> object:
+        return self.filters
+
+
+@pytest.mark.parametrize("options", [{}, {"key": lambda ids, query, session: (ids, query)}], ids=["arguments", "key"])
+@pytest.mark.parametrize("is_batch", [False, True])
+@pytest.mark.parametrize(
+    "wrap", [lambda filters: filters, lambda filters: [Query(filters)], Cursor], ids=["dict", "nested", "object"]
+)
+def test_refresh_does_not_store_the_result_of_changed_arguments(
+    client: redis.Redis, app: Application, wrap: Any, is_batch: bool, options: dict[str, Any]
+) -> None:
+    changed, filters, own_session = threading.Event(), {"page": 1}, [threading.Lock()]
+
+    @(app.cached_batch if is_batch else app.cached)(ttl=100, stale=100, background=True, **{"ignore": "session"} | options)
+    def search(ids: list[int], query: Any, session: Any) -> dict[int, int]:
+        changed.wait(20)
+        assert session is own_session
+        query = query[0] if isinstance(query, list) else query
+        return {0: getattr(query, "filters", query)["page"]}
+
+    (key,) = search.keys([0], wrap(filters), None) if is_batch else [search.key([0], wrap(filters), None)]
+    client.set(key, pickle.dumps("old"), ex=100)
+    search([0], wrap(filters), own_session)
+    filters["page"] += 1
+    changed.set()
+    wait_until(lambda: not active_leases(client))
+    # Other objects than collections and dataclasses are not copied.
+    assert pickle.loads(client.get(key)) == ("old" if wrap is Cursor else 1 if is_batch else {0: 1})
 
 
 def test_jitter_shortens_ttls_by_up_to_its_share(client: redis.Redis, source: Source) -> None:
-    function = cached(client, ttl=100_000, stale=500_000, jitter=0.2)(source.read)
+    function = cached(client, ttl=100_000, stale=500_000, jitter=0.2, ignore="self")(source.read)
     ttls = sorted(function(number) and client.ttl(function.key(number)) - 500_000 for number in range(200))
     assert 79_000 < ttls[0] < 85_000 < 95_000 < ttls[-1] <= 100_000
 

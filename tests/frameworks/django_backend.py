@@ -61,6 +61,21 @@ def threads_compute_once() -> None:
     assert len(calls) == 1
 
 
+def threads_share_an_exception() -> None:
+    calls = []
+
+    def render() -> str:
+        calls.append(1)
+        while not (has_waiter() and CLIENT.info("commandstats")["cmdstat_hypercache.fetch"]["calls"] > 8):
+            time.sleep(0.01)
+        raise LookupError
+
+    CLIENT.config_resetstat()
+    with ThreadPoolExecutor(8) as pool:
+        futures = [pool.submit(lambda: cache.get_or_set("broken", render)) for _ in range(8)]
+    assert ([repr(each.exception()) for each in futures], calls) == (["LookupError()"] * 8, [1])
+
+
 def tags_belong_to_the_key_prefix() -> None:
     for each in (cache, caches["other"]):
         each.get_or_set("article", "old", stale=60, tags=["articles"])
@@ -128,6 +143,7 @@ if __name__ == "__main__":
     cache.clear()
     behaves_like_the_built_in_backend()
     threads_compute_once()
+    threads_share_an_exception()
     tags_belong_to_the_key_prefix()
     tags_survive_increments()
     overtaken_refresh_returns_the_newest_value()

@@ -1,0 +1,235 @@
+"""Tells apart the values of different functions that have the same keys, such as two closures, or ``main.load`` of two scripts.
+
+Such keys are released, and an invalidation must find them from any process. So they stay, and a value gets a *mark*: a hash of the
+function's *origin*. A function treats a value with another mark as a miss.
+"""
+
+from __future__ import annotations
+
+import json
+import linecache
+import os
+import pickle
+import threading
+import weakref
+from argparse import Namespace
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from hashlib import blake2b
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final
+
+from ..forking import ProcessState
+from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT
+from .signatures import closure_of, layers
+from .values import SIMPLE, attributes, canonical, find, import_name, is_standard
+
+_TAG_PREFIX: Final = b"hypercache:origin:"
+_TRAILER_START: Final = b"\r\t\r\r\t\n\t\r"
+_TRAILER_DIGITS: Final = b" \t\n\r"
+_MARK_BYTES: Final = 8
+_TRAILER_BYTES: Final = len(_TRAILER_START) + 4 * _MARK_BYTES
+_COMMON_PACKAGES: Final = ("app", "src")
+"""Packages that many unrelated applications have."""
+
+
+class _Outline:
+    """Describes objects as far as that gives the same text in every process, and lists those that it cannot describe fully."""
+
+    def __init__(self, skipped: Iterable[object]) -> None:
+        self.opaque: list[object] = []
+        self._seen = {id(each): each for each in skipped}
+
+    def of(self, value: Any, depth: int = 0) -> str:
+        kind = type(value)
+        if kind in SIMPLE:
+            return ascii(value)
+        if id(value) in self._seen:
+            return "..."
+        if kind is ModuleType:
+            return import_name(value.__name__)
+        is_collection = kind in (tuple, list, set, frozenset, dict)
+        if depth > ORIGIN_DEPTH_MAX_COUNT or (is_collection and len(value) > ORIGIN_ITEMS_MAX_COUNT):
+            self.opaque.append(value)
+            return kind.__qualname__
+        if kind in (dict, set) and not value:  # it may be filled later
+            self.opaque.append(value)
+        if (text := _canonical_or_none(value)) is not None:
+            return text
+        self._seen[id(value)] = value
+        if is_collection:
+            parts = [self.of(each, depth + 1) for each in (value.items() if kind is dict else value)]
+            return f"{kind.__name__}({','.join(parts if kind in (tuple, list) else sorted(parts))})"
+        return self.of_callable(value, depth + 1)
+
+    def of_callable(self, value: Any, depth: int = 0) -> str:
+        kind = type(value)
+        if kind is FunctionType:
+            variables = {name: each for name, each in closure_of(value).items() if name != "__class__"}
+            parts = [import_name(value.__module__), _source(value.__code__), *variables.values()]
+            if depth or hasattr(value, "__wrapped__"):  # those of the cached function are in the keys
+                parts += [value.__defaults__, value.__kwdefaults__]
+        elif kind is MethodType:
+            parts = [value.__func__, value.__self__]
+        elif issubclass(kind, partial):
+            parts = [value.func, *value.args, *value.keywords.items()]
+        elif hasattr(kind, "cache_stats"):
+            parts = [value.__wrapped__]
+        else:
+            return self._of_object(value)
+        return f"({','.join(self.of(each, depth) for each in parts)})"
+
+    def _of_object(self, value: object) -> str:
+        """Describe the attributes that may name a user or tenant. Deeper ones, and times, tend to differ between processes."""
+        self.opaque.append(value)
+        kind, state = type(value), {}
+        if kind in (SimpleNamespace, Namespace) or not (is_standard(kind) or _is_proxy(value)):
+            for name, each in attributes(value).items():
+                if type(each) is not float and not (name.startswith("_") and type(each) in (dict, list, set)):
+                    state[name] = _canonical_or_none(each)
+        return f"{kind.__qualname__}{sorted(state.items())}"
+
+
+def _is_proxy(value: object) -> bool:
+    """Return whether `isinstance` could make a lazy object load its target, which may not exist yet."""
+    return any("__class__" in vars(base) for base in type(value).__mro__[:-1])
+
+
+def _canonical_or_none(value: object) -> str | None:
+    with suppress(Exception):  # also from the `__cache_key__` of an object that is not initialized yet
+        return None if _is_proxy(value) else canonical(value)
+    return None
+
+
+def _source(code: CodeType) -> str:
+    """Return the text of a function, which unlike its bytecode is the same in all versions of Python."""
+    last = max((end or 0 for _, end, _, _ in code.co_positions()), default=0)
+    if lines := linecache.getlines(code.co_filename)[code.co_firstlineno - 1 : last]:
+        return "".join(lines)
+    constants = [sorted(map(ascii, each)) if type(each) is frozenset else each for each in code.co_consts]
+    return ascii((code.co_code, code.co_names, [_source(each) if type(each) is CodeType else each for each in constants]))
+
+
+@dataclass
+class _Name:
+    """The functions of this process that have one name."""
+
+    first: bytes  # the mark of the first one
+    is_shared: bool = False  # whether there is one with another mark
+    has_ordinary: bool = False  # whether one of them may have stored values without a mark
+    opaque: dict[bytes, list[Callable[[], object]]] = field(default_factory=dict)  # of the first function with each mark
+
+    def distinct(self, mark: bytes, opaque: list[object]) -> bytes:
+        """Return a mark, or a random one if a function with other objects has it already."""
+        if opaque and mark not in self.opaque and len(self.opaque) < ORIGINS_MAX_COUNT:
+            self.opaque[mark] = list(map(_reference, opaque))
+        is_same = [id(each()) for each in self.opaque.get(mark, ())] == list(map(id, opaque))
+        return mark if is_same else os.urandom(_MARK_BYTES)
+
+
+def _reference(value: object) -> Callable[[], object]:
+    try:
+        return weakref.ref(value)
+    except TypeError:
+        return lambda: value
+
+
+class _Names(ProcessState):
+    """The names of this process's cached functions. A forked process keeps them."""
+
+    def __init__(self) -> None:
+        self.known: dict[str, _Name] = {}
+        super().__init__()
+
+    def _reset(self) -> None:
+        self.lock = threading.RLock()
+
+
+_names: Final = _Names()
+
+
+class Origin:
+    """What identifies a function besides its name. ``name`` is None if the application has chosen it."""
+
+    def __init__(self, name: str | None, text: str, outline: _Outline, *, is_ordinary: bool, function: Any = None) -> None:
+        self.mark = b""
+        self._name = name
+        self._is_ordinary = is_ordinary  # no other process is expected to have another function of this name
+        assigned = closure_of(function) if type(function) is FunctionType else None
+        late = (
+            []
+            if assigned is None
+            else [each for each in function.__code__.co_freevars if each not in assigned and each != "__class__"]
+        )
+        self._pending: tuple[str, _Outline, Any, list[str]] | None = text, outline, function, late
+        if not late:
+            self.settle()
+
+    def settle(self) -> None:
+        """Derive the mark. This waits for the first call if the function uses variables that are assigned after its definition."""
+        with _names.lock:
+            if self._pending is None:
+                return
+            text, outline, function, late = self._pending
+            text += "".join(outline.of(closure_of(function).get(each)) for each in late)
+            mark = blake2b(text.encode(errors="backslashreplace"), digest_size=_MARK_BYTES).digest()
+            self._peers = peers = _Name(mark)
+            if self._name is not None:
+                self._peers = peers = _names.known.setdefault(self._name, peers)
+                mark = peers.distinct(mark, outline.opaque)
+            peers.is_shared |= mark != peers.first
+            peers.has_ordinary |= self._is_ordinary
+            self.mark, self.tag = mark, _TAG_PREFIX + mark.hex().encode()
+            self.trailer = _TRAILER_START + bytes(_TRAILER_DIGITS[byte >> shift & 3] for byte in mark for shift in (0, 2, 4, 6))
+            self._pending = None
+
+    @property
+    def is_marking(self) -> bool:
+        """Whether the function's values get its mark."""
+        return not self._is_ordinary or self._peers.is_shared
+
+    def owns(self, data: bytes) -> bool:
+        """Return whether the function may use a value whose mark is a trailer. Those of earlier releases have none."""
+        if data[-_TRAILER_BYTES : -4 * _MARK_BYTES] == _TRAILER_START:
+            return data.endswith(self.trailer)
+        return not (self._peers.is_shared and self._peers.has_ordinary)
+
+    def owns_tagged(self, tags: list[bytes]) -> bool:
+        """Like `owns`, for a value whose mark is a tag."""
+        return self.tag in tags if any(tag.startswith(_TAG_PREFIX) for tag in tags) else self.owns(b"")
+
+
+def allows_trailer(serializer: object) -> bool:
+    """Return whether a serializer ignores white space after a value, so that earlier releases can read a marked one."""
+    return serializer is pickle or serializer is json
+
+
+def origin_of(function: Any, name: str, key: object, instances: Collection[object]) -> Origin:
+    """Return the origin of a function that is named after its definition. ``instances`` are in its keys, or ignored."""
+    chain = layers(function)
+    outline, inner = _Outline([*chain, *instances]), chain[-1]
+    text = "".join(map(outline.of_callable, chain)) + (_source(key.__code__) if type(key) is FunctionType else "")
+    module = getattr(function, "__module__", None) or ""
+    path = inner.__globals__.get("__file__") if type(inner) is FunctionType else None
+    is_local = module in ("__main__", "__mp_main__") or "." not in module or module.partition(".")[0] in _COMMON_PACKAGES
+    if is_local and path is not None:
+        text += os.path.realpath(path)
+    is_closure = type(inner) is FunctionType and bool(set(inner.__code__.co_freevars) - {"__class__"})
+    # A decorator runs once, before its function is assigned. Later, a function may be wrapped for each tenant.
+    defined = find(module, function.__qualname__)
+    is_rewrapped = any(each is defined for each in chain[1:]) and not (len(chain) == 2 and type(function) is MethodType)
+    is_ordinary = not (is_local or is_closure or is_rewrapped or (len(chain) > 1 and "<locals>" in function.__qualname__))
+    return Origin(name, text, outline, is_ordinary=is_ordinary, function=inner)
+
+
+def origin_of_named(function: Any, instances: Mapping[str, object], ignored: Collection[str]) -> Origin | None:
+    """Return the origin of a function whose name stands for its code: the objects that it is bound to, if there are any."""
+    chain = layers(function)
+    bound = [each for name, each in instances.items() if name not in ignored]
+    bound += [each for layer in chain if isinstance(layer, partial) for each in layer.args]
+    if not (hasattr(chain[-1], "__qualname__") or "self" in ignored):  # a callable object
+        bound.append(chain[-1])
+    outline = _Outline(())
+    return Origin(None, ",".join(map(outline.of, bound)), outline, is_ordinary=False) if bound else None

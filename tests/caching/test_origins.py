@@ -1,0 +1,260 @@
+"""Different functions of one name never use each other's values, and releases can still read those."""
+
+from __future__ import annotations
+
+import json
+import marshal
+import pickle
+import sqlite3
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial, wraps
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+import pytest
+import redis
+
+from hypercache import cached, cached_batch
+from tests.caching.support import commands, copy_locally
+from tests.conftest import NodeProcess, free_port, wait_until
+
+pytestmark = [pytest.mark.trial, pytest.mark.process]
+
+TEXT = SimpleNamespace(dumps=str.encode, loads=bytes.decode)
+"""Any further byte would change its values."""
+SERIALIZERS = pytest.mark.parametrize("serializer", [pickle, json, TEXT], ids=["pickle", "json", "text"])
+
+PROGRAM = """
+import pathlib, sys, types, redis
+from hypercache.caching import cached, cached_batch
+client, runs = redis.Redis(port=int(sys.argv[1])), []
+OWNER = next(part for part in pathlib.Path(__file__).parts if part in ("billing", "shop"))
+
+@cached(client, ttl=600)
+def load(number):
+    runs.append(number)
+    return OWNER
+
+@cached(client, ttl=600, serializer=types.SimpleNamespace(dumps=str.encode, loads=bytes.decode))
+def text():
+    runs.append(0)
+    return OWNER
+
+@cached_batch(client, ttl=600)
+def many(ids):
+    runs.append(ids)
+    return {OWNER: 1}
+
+print(load.key(1), load(1), text(), *many(["billing", "shop"]), len(runs))
+"""
+
+
+def python(directory: Path, *arguments: object) -> list[str]:
+    done = subprocess.run([sys.executable, *map(str, arguments)], cwd=directory, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.split()
+
+
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize(("path", "start"), [("main", "main.py"), ("main", "-c import main"), ("app/main", "-c import app.main")])
+def test_programs_with_the_same_module_do_not_share_values(node: NodeProcess, tmp_path: Path, path: str, start: str) -> None:
+    for owner in ("billing", "shop"):
+        (tmp_path / owner / "app").mkdir(parents=True)
+        (tmp_path / owner / f"{path}.py").write_text(PROGRAM)
+    key = cached(ttl=1, name=f"{path.replace('/', '.')}.load")(lambda number: 0).key(1)
+    for owner in ("billing", "shop", "billing"):
+        assert python(tmp_path / owner, *start.split(" ", 1), node.resp_port) == [key, owner, owner, owner, "3"]
+    # However the same file is started, it finds its values.
+    assert python(tmp_path / "billing", "-m", path.replace("/", "."), node.resp_port) == [key, *["billing"] * 3, "0"]
+
+
+@pytest.mark.usefixtures("client")
+def test_files_that_one_process_loads_under_one_name_do_not_share_values(
+    node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["", str(node.resp_port)])
+    for owner in ("billing", "shop"):
+        (tmp_path / owner).mkdir()
+        (path := tmp_path / owner / "main.py").write_text(PROGRAM)
+        exec(compile(PROGRAM, path, "exec"), module := {"__name__": "main", "__file__": str(path)})
+        with module["client"]:
+            assert module["load"](1) == owner
+
+
+CLOSURE = """
+import sys, threading, redis
+from hypercache.caching import cached
+
+class Api:
+    def __init__(self, user):
+        self.user, self.lock, self.runs = user, threading.Lock(), 0
+
+def create(api, client, log):
+    @cached(client, ttl=600)
+    def me():
+        log.append(client.ping())
+        return api.user
+    return me
+
+log = []
+print(create(Api(sys.argv[2]), redis.Redis(port=int(sys.argv[1])), log)(), len(log))
+"""
+
+
+@pytest.mark.usefixtures("client")
+def test_processes_share_the_values_of_equal_closures_only(node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "main.py").write_text(CLOSURE)
+    results = [python(tmp_path, "main.py", node.resp_port, user) for user in ("ann", "ann", "bob")]
+    assert results == [["ann", "1"], ["ann", "0"], ["bob", "1"]]
+
+
+CAPTURED: dict[str, Any] = {
+    "string": (lambda user: user, lambda held: held),
+    "list": (lambda user: [user] * (user == "bob"), lambda held: held[0] if held else "ann"),
+    "object": (lambda user: SimpleNamespace(user=user), lambda held: held.user),
+    "deep object": (lambda user: SimpleNamespace(a=SimpleNamespace(user=user)), lambda held: held.a.user),
+    "function": (lambda user: lambda: user, lambda held: held()),
+    "built-in object": (lambda user: memoryview(user.encode()).tobytes, lambda held: held().decode()),
+    "large": (lambda user: [user] * 2000, lambda held: held[0]),
+}
+
+
+@SERIALIZERS
+@pytest.mark.parametrize("captured", CAPTURED)
+def test_closures_do_not_share_values(client: redis.Redis, captured: str, serializer: Any) -> None:
+    hold, read = CAPTURED[captured]
+
+    def create(held: Any) -> Any:
+        @cached(client, ttl=60, serializer=serializer)
+        def me() -> str:
+            return read(held)
+
+        return me
+
+    ann, bob = create(hold("ann")), create(hold("bob"))
+    assert [ann(), ann(), bob(), bob(), ann(), ann.cache_stats().hits] == ["ann", "ann", "bob", "bob", "ann", 1]
+    assert (bob.invalidate(), client.dbsize()) == (True, 0)
+
+
+def test_closures_over_connections_and_later_variables_do_not_share_values(client: redis.Redis) -> None:
+    def create(db: sqlite3.Connection, suffix: str) -> Any:
+        @cached(client, ttl=60, local=10)
+        def version() -> str:
+            return f"{db.execute('PRAGMA user_version').fetchone()[0]}{later}"
+
+        later = suffix
+        return version
+
+    with closing(sqlite3.connect(":memory:")) as first, closing(sqlite3.connect(":memory:")) as second:
+        second.execute("PRAGMA user_version = 2")
+        functions = [create(first, "a"), create(first, "b"), create(second, "a")]
+        copy_locally(functions[0])
+        assert [each() for each in functions * 2] == ["0a", "0b", "2a"] * 2
+
+
+def load(number: int) -> str:
+    return str(number)
+
+
+@SERIALIZERS
+def test_definitions_and_wrappers_of_one_name_do_not_share_values(client: redis.Redis, serializer: Any) -> None:
+    def other(number: int) -> str:
+        return "other"
+
+    def suffixed(suffix: str) -> Any:
+        return wraps(load)(lambda number: load(number) + suffix)
+
+    other.__qualname__ = load.__qualname__
+    plain = [load, other, suffixed("a"), suffixed("b"), lambda number: "lambda"]
+    wraps(load)(plain[-1])
+    functions = [cached(client, ttl=60, serializer=serializer)(each) for each in plain]
+    assert [each(1) for each in functions * 2] == [each(1) for each in plain * 2]
+
+
+class Api:
+    def __init__(self, user: str) -> None:
+        self.user = user
+
+    def __call__(self, path: str) -> str:
+        return self.user + path
+
+
+@pytest.mark.parametrize("bind", [Api, lambda user: Api(user).__call__, lambda user: partial(lambda a, b: a + b, user)])
+def test_name_does_not_hide_the_objects_that_a_function_is_bound_to(client: redis.Redis, bind: Any) -> None:
+    functions = [cached(client, ttl=60, name="api")(bind(user)) for user in ("ann", "bob", "bob")]
+    assert ([each("/") for each in functions], functions[2].cache_stats().hits) == (["ann/", "bob/", "bob/"], 1)
+
+
+def test_name_lets_different_functions_share_values(client: redis.Redis) -> None:
+    assert [cached(client, ttl=60, name="f")(each)() for each in (lambda: 1, lambda: 2)] == [1, 1]
+
+
+def test_closures_do_not_share_a_computation_during_an_outage() -> None:
+    down, started = redis.Redis(port=free_port(), retry=None), set()
+
+    def create(user: str) -> Any:
+        @cached(down, ttl=60)
+        def me() -> str:
+            started.add(user)
+            wait_until(lambda: len(started) == 2, 20)
+            return user
+
+        return me
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(lambda user: create(user)(), ["ann", "bob"])) == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("kind", [redis.Redis, redis.RedisCluster])
+@pytest.mark.parametrize("serializer", [pickle, json, marshal, TEXT], ids=["pickle", "json", "marshal", "text"])
+def test_marked_values_are_shared_with_the_release(
+    node: NodeProcess, client: redis.Redis, released: ModuleType, serializer: Any, kind: Any
+) -> None:
+    runs: list[Any] = []
+
+    def one(number: int) -> str:
+        runs.append(number)
+        return "é"
+
+    def many(ids: list[int]) -> dict[int, str]:
+        runs.append(ids)
+        return {each: "é" for each in ids if each > 0}
+
+    with closing(kind("127.0.0.1", node.resp_port)) as own:
+        options = {"ttl": 60, "serializer": serializer, "fail_open": False}
+        ours = cached(own, **options)(one), cached_batch(own, **options)(many)
+        theirs = released.cached(own, **options)(one), released.cached_batch(own, **options)(many)
+        for number, (writer, reader) in enumerate([(ours, theirs), (theirs, ours)], 1):
+            for single, batch in (writer, reader, writer):
+                assert (single(number), batch([number, -number])) == ("é", {number: "é"})
+    assert runs == [1, [1, -1], 2, [2, -2]]
+
+
+@pytest.mark.parametrize("serializer", [pickle, json])
+def test_hit_of_a_marked_value_is_one_command(client: redis.Redis, serializer: Any) -> None:
+    @cached(client, ttl=60, serializer=serializer)
+    def name() -> str:
+        return serializer.__name__
+
+    name()
+    client.config_resetstat()
+    assert (name(), commands(client)) == (serializer.__name__, {"hypercache.fetch": 1})
+
+
+@SERIALIZERS
+def test_old_value_of_another_closure_does_not_replace_an_exception(client: redis.Redis, serializer: Any) -> None:
+    def create(user: str) -> Any:
+        @cached(client, ttl=100, stale_if_error=100, serializer=serializer)
+        def me() -> str:
+            return {"ann": "ann"}[user]
+
+        return me
+
+    ann = create("ann")
+    client.expire(ann() and ann.key(), 100)
+    with pytest.raises(KeyError):
+        create("bob")()
