@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
-.PHONY: servers allocators newer-servers fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64
+.PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -74,7 +74,7 @@ trial: ecosystem-tools
 ecosystem-tools: $(VENV)/.installed-dev
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 build downloads
 downloads:
-	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus kubernetes frameworks browser suite-sources arm64
+	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers pythons fuzzer prometheus kubernetes frameworks browser suite-sources arm64
 
 # Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
@@ -178,6 +178,17 @@ newer-servers: $(VENV)/bin/python
 		prefix=$(CURDIR)/$(VENV)/servers/$${server%=*}; \
 		ls $$prefix/conda-meta/$${server%=*}-$${server#*=}-*.json >/dev/null 2>&1 \
 			|| micromamba create --yes --quiet --prefix $$prefix --channel conda-forge $$server >/dev/null || true; \
+	done
+
+# The Pythons that the caching library supports, with what its tests import, from conda-forge if micromamba is installed.
+PYTHONS = $(shell sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' packages/hypercache-caching/pyproject.toml)
+pythons: $(VENV)/bin/python
+	@command -v micromamba >/dev/null 2>&1 || exit 0; for version in $(PYTHONS); do \
+		prefix=$(CURDIR)/$(VENV)/pythons/$$version; \
+		test $$prefix/.installed -nt locks/dev.txt || { \
+			{ test -x $$prefix/bin/python || micromamba create --yes --quiet --prefix $$prefix --channel conda-forge python=$$version pip >/dev/null; } \
+			&& HATCH_BUILD_NO_HOOKS=true $$prefix/bin/python $(PIP) -c locks/dev.txt -e '.[local]' pytest pytest-twisted pytest-timeout hypothesis \
+			&& touch $$prefix/.installed; } || true; \
 	done
 
 fuzzer: $(VENV)/.installed-dev

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.trial, pytest.mark.process]
 
 HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+PYTHONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "packages" / "hypercache-caching" / "pyproject.toml").read_text())
 REDIS_PY = ["==5.1.0", "==5.3.*", "==6.*", "==7.0.*", "==7.1.*", "==7.*", "==8.0.*", "==8.1.*", ""]
 SEND_TASKS = "import celery; app = celery.Celery(); [app.send_task('report') for _ in range(4)]"
 
@@ -78,17 +81,11 @@ def site(tmp_path: Path, node: NodeProcess, client: redis.Redis) -> Site:
     return Site(tmp_path, node)
 
 
-@pytest.fixture
-def newest_python(tmp_path_factory: pytest.TempPathFactory) -> str:
-    installed = shutil.which("python3.14")
-    if installed and subprocess.run([installed, "-V"], capture_output=True, check=False).returncode == 0:
-        return installed
-    if not shutil.which("micromamba"):
-        pytest.skip("neither python3.14 nor micromamba is installed")
-    prefix = tmp_path_factory.mktemp("python") / "3.14"
-    subprocess.run(
-        ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", "python=3.14"], check=True, timeout=BUILD_SECONDS
-    )
+@pytest.fixture(params=PYTHONS)
+def python(request: pytest.FixtureRequest) -> str:
+    prefix = ROOT / ".venv" / "pythons" / request.param
+    if not (prefix / ".installed").exists():
+        pytest.skip(f"Python {request.param} is not installed: make pythons, which needs micromamba")
     return str(prefix / "bin" / "python")
 
 
@@ -110,14 +107,12 @@ def test_every_kind_of_client_works_with_each_redis_py(site: Site, node: NodePro
 
 
 @pytest.mark.ecosystem
-def test_newest_python_works_and_derives_the_same_keys(
-    site: Site, node: NodeProcess, secured: list[str], newest_python: str
-) -> None:
-    site.install("redis", "cachetools")
-    assert site.run("compatibility_app.py", str(node.resp_port), *secured, python=newest_python) == ""
-    assert "local tier" not in site.run("forking_app.py", python=newest_python)
+def test_library_passes_its_tests_and_derives_the_same_keys_with_each_python(site: Site, python: str) -> None:
     key = "from hypercache_caching import cached; print(cached(ttl=1, name='f')(lambda a, b=2: 0).key(['é', 1.5]))"
-    assert site.run("-c", key, python=newest_python) == site.run("-c", key)
+    assert site.run("-c", key, python=python) == site.run("-c", key)
+    command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not ecosystem and not slow", str(HERE)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=BUILD_SECONDS)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def assert_workers_have_coherent_local_tiers(client: redis.Redis, parent: int, ask: Callable[[], list[Any]]) -> None:
