@@ -1,4 +1,4 @@
-"""The proxies, slow links and clock steps of `SimulatedCluster`."""
+"""The proxies, slow links, clock steps and raft stores of `SimulatedCluster`."""
 
 from __future__ import annotations
 
@@ -74,3 +74,14 @@ def test_a_clock_step_moves_the_time_of_all_nodes_and_proxies(within: float) -> 
     cluster.step_clocks(-150.0, within)
     cluster.run(within)
     assert [int(cluster.ask(number, "TIME")[0]) - before for number in numbers] == [pytest.approx(-150, abs=1)] * 4
+
+
+def test_a_raft_store_is_the_same_on_all_nodes_also_after_a_restart() -> None:
+    cluster = SimulatedCluster(3)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft") == b"OK"
+    assert [cluster.client(number, "jobs").ask("INCR", "k") for number in (1, 2, 3, cluster.add_proxy())] == [1, 2, 3, 4]
+    cluster.kill(3)
+    assert cluster.client(2, "jobs").ask("INCR", "k") == 5
+    cluster.start(3)
+    cluster.wait_ready(3)
+    assert [cluster.client(number, "jobs").ask("GET", "k") for number in (1, 2, 3)] == [b"5"] * 3

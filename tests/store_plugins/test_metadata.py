@@ -67,7 +67,7 @@ def cluster(net: Network, size: int, *settings: str) -> list[Node]:
 class Client:
     def __init__(self, node: Node, store: object = 0, *, clustered: bool = False) -> None:
         self._net, self._replies = node.net, list[Any]()
-        host: Any = SimpleNamespace(parts=node.parts, env=node.env, has_ended=False)
+        host: Any = SimpleNamespace(clients=node.parts.server.clients, env=node.env, has_ended=False)
         self._connection = Connection(host, node.clock, self._replies.append, clustered=clustered, store=None)  # type: ignore[arg-type]
         self.session = self._connection.session
         assert store == 0 or self.ask("SELECT", store) == b"OK"

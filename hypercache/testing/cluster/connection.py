@@ -41,6 +41,11 @@ class Connection:
         else:
             self._protocol.makeConnection(self._transport)
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether either side has closed it, or the process has died."""
+        return self._transport.disconnecting or self._node.has_ended
+
     def ask(self, *command: bytes) -> None:
         """Send a command."""
         self.ask_all([list(command)])

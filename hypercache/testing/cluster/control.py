@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class SimulatedControl(ControlPlane):
-    """A `ControlPlane` on a `SimulatedLog`, which has no entries for stores of level raft."""
+    """A `ControlPlane` on a `SimulatedLog`."""
 
     def __init__(
         self,
@@ -45,6 +45,7 @@ class SimulatedControl(ControlPlane):
         self._log = log
         self._member = GroupMember(log, identity.node_id)
         self._since = since  # the last entry on its disk; 0 for none
+        self._stores_index = 0  # the raft stores have applied the log up to this entry
         machine = machine or ClusterMachine(ControlMachine(), RaftStores(), clock.seconds, rng)
         machine.on_control.subscribe(on_applied)
         nothing: Any = ()
@@ -87,13 +88,28 @@ class SimulatedControl(ControlPlane):
         """Do nothing: simulated nodes never bootstrap a cluster."""
 
     def _open_group(self) -> Any:
-        self._member.apply = self._apply
+        self._member.apply, self._member.prepare = self._apply, self.machine.prepare
         self._log.join_group(self._member, self._since)
         return self._member
 
     def _apply(self, state: ControlState) -> None:
-        self.machine.applying_index, self.machine.stores.now_ms = self._member.applied, self._log.times_ms[self._member.applied]
+        applied = self._member.applied
+        # After a restart or a snapshot, there are several entries to apply.
+        for index in range(self._stores_index + 1, applied + 1):
+            if index in self._log.store_entries:
+                self._apply_to_stores(index)
+        self._stores_index = applied
+        if applied not in self._log.store_entries:
+            self.machine.stores.advance(self._log.times_ms[applied])
+        self.machine.applying_index = applied
         self.machine.control.adopt(state)
+
+    def _apply_to_stores(self, index: int) -> None:
+        self.machine.stores.define(self._log.state_at(index).stores)
+        reply = self.machine.apply(index, *self._log.store_entries[index])
+        results = self._member.results
+        if index in results:
+            results[index] = results[index][0], reply
 
 
 def _fail(error: BaseException) -> None:

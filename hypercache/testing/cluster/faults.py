@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -16,16 +16,25 @@ from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
     from hypercache.testing.cluster.host import Host
+    from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.cluster.world import World
 
 QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout", "storm")
+SERVING_FAULT_KINDS: Final = ("slow_link", "clock_step", "proxy_fault")
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
     *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch", "double", "upgrade"),
     *QUORUM_FAULT_KINDS,
+    *SERVING_FAULT_KINDS,
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
 """Operator actions, which must be invisible to clients."""
+
+ROUND_TRIP_SECONDS: Final = (0.1, 0.4)
+"""The range of a slow link's round trip."""
+
+CLOCK_STEPS_SECONDS: Final = (-3600.0, -150.0, -150.0, 150.0)
+"""Steps of all clocks. Each is larger than ``replication.clock_skew_max``."""
 
 _WEIGHTS: Final = (32, 64, 128, 256)
 _NODES_MIN: Final = 2
@@ -61,6 +70,9 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
     blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
     storm: float = 0.0  # for a while, many quorum requests are dropped or duplicated
+    slow_link: float = 0.0  # for a while, one link or all links have a long round trip
+    clock_step: float = 0.0  # all wall clocks step back or forward, at about the same time
+    proxy_fault: float = 0.0  # a proxy is killed, paused, or cut off from some nodes
     # The second fault of `double`: its delay in seconds, its kind and its duration. By default they are random.
     second: tuple[float, str, float] | None = None
     singly: bool = False  # whether a node fails only while all others are in sync
@@ -92,11 +104,12 @@ class ClusterNemesis:
         world.trace("all faults are repaired")
         world.wires.heal()
         world.wires.jitter = 0.001
+        world.wires.slow.clear()
         world.log.lagging.clear()
         world.log.deposed_leader = 0
         world.stalled.clear()
         self._end_storm()
-        for host in world.hosts.values():
+        for host in world.machines.values():
             if not host.alive and not host.left:
                 host.start()
             host.wake()
@@ -107,20 +120,9 @@ class ClusterNemesis:
 
     def _victim(self) -> Host | None:
         running = [host for host in self._world.hosts.values() if host.is_running]
-        if self._faults.singly and not self._is_healthy():
+        if self._faults.singly and not self._world.is_healthy():
             return None
         return self._random.choice(running) if running else None
-
-    def _is_healthy(self) -> bool:
-        world = self._world
-        members = world.log.state.members
-        return all(
-            members[number].may_be_primary
-            and not host.is_stopping
-            and members[number].boot == host.identity.boot
-            and all(world.log.reaches(number, other) for other in world.hosts)
-            for number, host in world.hosts.items()
-        )
 
     def _duration(self) -> float:
         """Return a random fault duration in seconds, sometimes longer than the peers' timeouts."""
@@ -149,7 +151,7 @@ class ClusterNemesis:
             )
 
     def _double(self) -> None:
-        if not self._is_healthy():
+        if not self._world.is_healthy():
             return
         first, second = self._random.sample(list(self._world.hosts.values()), 2)
         self._kill(first)
@@ -213,7 +215,7 @@ class ClusterNemesis:
         host.stop(durable=self._random.random() < self._faults.durable)
         poll()
 
-    def _restart(self, host: Host) -> None:
+    def _restart(self, host: Machine[Any]) -> None:
         if not host.alive and not host.left:
             self._world.trace(f"node {host.number} starts again")
             host.start()
@@ -230,6 +232,20 @@ class ClusterNemesis:
             self._world.trace(f"node {victim.number} sleeps for {seconds:.3f} s")
             victim.sleep()
             self._scheduler.after(seconds, victim.wake)
+
+    def _proxy_fault(self) -> None:
+        proxy = self._random.choice(list(self._world.proxies.values()))
+        kind, seconds = self._random.choice(("kill", "sleep", "isolate")), self._duration()
+        self._world.trace(f"{kind} proxy {proxy.number}")
+        if kind == "kill":
+            proxy.die()
+            self._scheduler.after(seconds, self._restart, proxy)
+        elif kind == "sleep":
+            proxy.sleep()
+            self._scheduler.after(seconds, proxy.wake)
+        else:
+            nodes = list(self._world.hosts)
+            self._separate([proxy.number], self._random.sample(nodes, self._random.randint(1, len(nodes))), one_way=False)
 
     # Network
 
@@ -277,6 +293,15 @@ class ClusterNemesis:
     def _slow(self) -> None:
         self._world.wires.jitter = self._random.choice((0.02, 0.1))
         self._scheduler.after(self._duration(), self._restore_latency)
+
+    def _slow_link(self) -> None:
+        wires, everyone = self._world.wires, list(self._world.machines)
+        one, other = self._random.sample(everyone, 2)
+        some, others = self._random.choice((([one], [other]), ([one], everyone), (everyone, everyone)))
+        round_trip = self._random.uniform(*ROUND_TRIP_SECONDS)
+        self._world.trace(f"the round trip between {some} and {others} is {round_trip:.3f} s")
+        wires.slow_down(some, others, round_trip)
+        self._scheduler.after(self._duration(), wires.slow_down, some, others, 0.0)
 
     def _restore_latency(self) -> None:
         self._world.wires.jitter = 0.001
@@ -359,3 +384,6 @@ class ClusterNemesis:
         if victim is not None:
             victim.ahead = self._random.uniform(-1, 1) * self._faults.skew
             self._world.trace(f"the clock of node {victim.number} is {victim.ahead:.3f} s ahead now")
+
+    def _clock_step(self) -> None:
+        self._world.step_clocks(self._random.choice(CLOCK_STEPS_SECONDS), self._random.choice((0.0, 0.3)))

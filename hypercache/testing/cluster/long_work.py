@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import UNIT_MAX_BYTES
 from hypercache.store import DEFAULT_STORE
+from hypercache.testing.cluster.episodes import Episodes, long_script
 from hypercache.testing.raft.invariants import InvariantError
 
 if TYPE_CHECKING:
@@ -29,24 +30,13 @@ _SECONDS: Final = (6.0, 9.0)
 """How long the work takes: longer than a failover and ``cluster.forward_timeout``, shorter than ``cluster.busy_timeout``."""
 
 _SLOW_JITTER_SECONDS: Final = 0.4
-_WAIT_SECONDS: Final = 90.0
-_POLL_SECONDS: Final = 0.02
-_SCRIPT: Final = b"""
-for _, key in ipairs(KEYS) do
-    redis.call('SET', key, ARGV[1])
-    for _ = 1, tonumber(ARGV[2]) do end
-end
-return 1
-"""
-_SCRIPT_LOOPS_PER_SECOND: Final = 600_000
 
 
-class LongWork:
+class LongWork(Episodes):
     """Runs the writes one after the other. Its methods raise InvariantError on a violation."""
 
     def __init__(self, world: World) -> None:
-        self.answered = 0
-        self._world = world
+        super().__init__(world)
         self._generations = count(1)
         self._current = 0
 
@@ -91,9 +81,7 @@ class LongWork:
     def _commands(self, work: str, generation: int) -> list[tuple[bytes, ...]]:
         value, seconds = b"%d" % generation, self._world.random.uniform(*_SECONDS)
         if work == "long script":
-            return [
-                (b"EVAL", _SCRIPT, b"%d" % len(_KEYS), *_KEYS, value, b"%d" % (seconds * _SCRIPT_LOOPS_PER_SECOND / len(_KEYS)))
-            ]
+            return [long_script(_KEYS, value, seconds)]
         if work == "slow command":
             return [(b"MULTI",), (b"DEBUG", b"SLEEP", b"%f" % seconds), *((b"SET", key, value) for key in _KEYS), (b"EXEC",)]
         return [(b"MULTI",), *((b"SET", key, value.ljust(_LARGE_BYTES)) for key in _KEYS), (b"EXEC",)]
@@ -124,27 +112,6 @@ class LongWork:
             self._await_in_sync(successors)
         return found
 
-    def _recover(self) -> None:
-        world = self._world
-        world.wires.heal()
-        for host in world.hosts.values():
-            if not host.alive:
-                host.start()
-        self._await_in_sync(list(world.hosts.values()))
-
-    def _await_in_sync(self, hosts: Sequence[Host]) -> None:
-        def is_in_sync(host: Host) -> bool:
-            node = host.node
-            assert node is not None
-            feeds = node.sharding.replication.replicator.feeds
-            has_delivered = all(feeds[other.number].is_in_sync for other in hosts if other.number in feeds)
-            return has_delivered and node.control.applied == self._world.log.last and node.control.is_marked_in_sync
-
-        # Twice, because a node may find out in a failover that it is behind.
-        for _ in range(2):
-            self._world.clock.advance(1.0)
-            self._wait(lambda: all(map(is_in_sync, hosts)), "the nodes are not in sync")
-
     def _primary(self) -> Host:
         return self._world.hosts[self._world.table().replicas(0, 1)[0]]
 
@@ -169,11 +136,3 @@ class LongWork:
         connection.close()
         self.answered += 1
         return replies[-1]
-
-    def _wait(self, condition: Callable[[], bool], complaint: str) -> None:
-        clock = self._world.clock
-        end = clock.seconds() + _WAIT_SECONDS
-        while not condition():
-            if clock.seconds() > end:
-                raise InvariantError(f"{complaint} after {_WAIT_SECONDS:g} s")
-            clock.advance(_POLL_SECONDS)

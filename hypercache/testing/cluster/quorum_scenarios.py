@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES
+from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, SERVING_FAULT_KINDS
 from hypercache.testing.cluster.scenarios import ClusterScenario, only
 from hypercache.testing.cluster.scripts import SCRIPTS, SKEW_SECONDS
 from hypercache.testing.cluster.simulation import simulate_cluster
@@ -57,7 +57,8 @@ def scripts(seed: int) -> ClusterScenario:
 def mixed(seed: int) -> ClusterScenario:
     """All kinds of faults. Each run omits some kinds, so that the others occur more often (swarm testing)."""
     rng = random.Random(seed)
-    weights = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double")}
+    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double", *SERVING_FAULT_KINDS)]
+    weights = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
     scenario = _scenario(rng, rng.choice((3, 4, 5)), rng.choice((2, 3, 3)), durable=rng.choice((0.5, 1.0)), **weights)
     return replace(scenario, keys=6, flushes=rng.choice((0.0, 0.02)), sync_seconds=rng.choice((0.0, 0.02, 0.2)))
 

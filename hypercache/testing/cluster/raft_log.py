@@ -6,13 +6,13 @@ Entries are applied by the real state machine, and real nodes decide what to pro
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.internet.defer import Deferred
 
 from hypercache.cluster_state.commands import AddMember, BeginPlan, Command, EndPlan, FoundCluster, SetMemberState, encode_command
-from hypercache.cluster_state.entries import split_entry
+from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, MemberState, RingMember
@@ -52,8 +52,10 @@ class GroupMember:
         self.node_id = node_id
         self.applied = 0  # the last entry applied in this run
         self.apply: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
+        self.prepare: Callable[[bytes], bytes] = bytes  # completes a proposal for the stores while this node leads
         self.changed: Listeners[[]] = Listeners()  # called after entries were applied
         self.results: dict[int, tuple[Deferred[bytes], bytes]] = {}  # of its committed proposals that it has yet to apply, by index
+        self.reads: list[tuple[int, Deferred[None]]] = []  # each waits until an entry is applied
         self._log = log
         self.raft = self.log = self.applying = self
 
@@ -117,6 +119,12 @@ class GroupMember:
         """Propose an entry. Fires with its result when this node has applied it."""
         return self._log.propose(self, data)
 
+    def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
+        """Return the index and data of the stores' entries after an index; None if more than ``max_count`` entries follow it."""
+        if self._log.last - index > max_count:
+            return None
+        return [(each, data) for each, (_, data) in self._log.store_entries.items() if each > index]
+
     def transfer(self, target: int) -> None:
         """Make another voter the leader."""
         self._log.transfer(self, target)
@@ -162,6 +170,7 @@ class SimulatedLog:
         self.machine = ControlMachine()  # the state machine after the last entry
         self.terms = [0]  # the term of each entry
         self.times_ms = [0]  # the commit time of each entry, in Unix milliseconds
+        self.store_entries: dict[int, tuple[int, bytes]] = {}  # the proposer and data of the entries for raft stores, by index
         self.ahead = 0.0  # the offset of those times from the true time, in seconds
         self.term = 1  # the current term
         self.leader = 0  # 0 for none
@@ -188,6 +197,10 @@ class SimulatedLog:
     def last(self) -> int:
         """The index of the last entry."""
         return len(self.terms) - 1
+
+    def state_at(self, index: int) -> ControlState:
+        """Return the state after an entry."""
+        return self._states[index]
 
     def reaches(self, one: int, other: int) -> bool:
         """Return whether two nodes are running and connected in both directions."""
@@ -265,7 +278,14 @@ class SimulatedLog:
             # Members propose on behalf of joining nodes. Proposals of removed nodes are ignored.
             self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
             return
-        reply = self._append_encoded(split_entry(data)[3])
+        _, _, kind, payload = split_entry(data)
+        if kind == EntryKind.STORES:
+            # Each member applies it to its own stores. The proposer gets the result then.
+            self.store_entries[self.last + 1] = member.node_id, self.members[self.leader].prepare(data)
+            self._record_entry()
+            reply = b""
+        else:
+            reply = self._append_encoded(payload)
         member.results[self.last] = result, reply
         self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
 
@@ -280,11 +300,13 @@ class SimulatedLog:
     def _confirm(self, member: GroupMember, read: Deferred[None]) -> None:
         if self.members.get(member.node_id) is not member:
             return
-        if (
-            0 != member.leader == self.leader
-            and self._has_majority(member.leader)
-            and (member.leads or member.applied == self.last)
-        ):
+        if not (0 != member.leader == self.leader and self._has_majority(member.leader)):
+            read.errback(NotLeaderError(0))
+        elif self.store_entries and member.applied < self.last:
+            # Clients of raft stores expect a read to wait. The control plane must also cope with one that fails.
+            member.reads.append((self.last, read))
+            self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, read, NotLeaderError(0))
+        elif member.leads or member.applied == self.last:
             read.callback(None)
         else:
             read.errback(NotLeaderError(0))
@@ -340,6 +362,8 @@ class SimulatedLog:
         member.changed()
         for index in [each for each in member.results if each <= member.applied]:
             _resolve(member, self, *member.results.pop(index))
+        while member.reads and member.reads[0][0] <= member.applied:
+            _resolve(member, self, member.reads.pop(0)[1], None)
 
     # Elections
 
@@ -384,11 +408,11 @@ class SimulatedLog:
         return self._link_latency(member.node_id, self.leader) + 2 * latencies[len(latencies) // 2]
 
 
-def _resolve(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reply: bytes) -> None:
+def _resolve(member: GroupMember, log: SimulatedLog, result: Deferred[Any], reply: bytes | None) -> None:
     if log.members.get(member.node_id) is member and not result.called:
         result.callback(reply)
 
 
-def _reject(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reason: Exception) -> None:
+def _reject(member: GroupMember, log: SimulatedLog, result: Deferred[Any], reason: Exception) -> None:
     if log.members.get(member.node_id) is member and not result.called:
         result.errback(reason)

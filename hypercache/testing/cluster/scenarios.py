@@ -10,7 +10,8 @@ import msgspec
 
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.testing.cluster.director import Director
-from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, ClusterFaults
+from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, SERVING_FAULT_KINDS, ClusterFaults
+from hypercache.testing.cluster.serving.incidents import INCIDENTS
 
 _OUT_SECONDS: Final = 10.0
 
@@ -40,6 +41,9 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     script: Callable[[Director], None] | None = None  # runs instead of the random faults; the clocks start without errors
     sync_seconds: float = 0.0  # maximum duration of a disk sync, which quorum stores wait for
     drift: float = 0.0  # maximum relative error of the monotonic clocks' rates
+    proxies: int = 0  # number of proxies, which only the next two workloads use
+    waits: bool = False  # whether the workload is `hypercache.testing.cluster.serving.waits`
+    incidents: tuple[str, ...] = ()  # if set, the run consists of these of `hypercache.testing.cluster.serving.incidents`
 
 
 ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
@@ -147,6 +151,29 @@ def long_work(seed: int) -> ClusterScenario:
     return ClusterScenario(weights=(128, 128, 128), faults=only(), settings=settings, long_work=True)
 
 
+def waits(seed: int) -> ClusterScenario:
+    """Clients of nodes and proxies send WAIT, while links are slow, clocks step, and one node at a time fails."""
+    rng = random.Random(seed)
+    kinds = ("crash", "nap", "sleep", "isolate", "reset", "weigh", *SERVING_FAULT_KINDS)
+    weights = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
+    return ClusterScenario(
+        weights=(128,) * rng.choice((3, 3, 4)),
+        faults=only(every=rng.choice((1.5, 4.0)), singly=True, durable=rng.choice((0.0, 1.0)), **weights),
+        settings=("resp.databases=1", f"cluster.sharding={rng.choice(('on', 'off'))}"),
+        think=0.3,
+        proxies=1,
+        waits=True,
+    )
+
+
+def incidents(seed: int) -> ClusterScenario:
+    """Each of the incidents once, in a random order, on three nodes and a proxy."""
+    rng = random.Random(seed)
+    settings = ("resp.databases=1", f"cluster.forward_timeout={rng.choice((2, 5))}")
+    order = tuple(rng.sample(INCIDENTS, len(INCIDENTS)))
+    return ClusterScenario(weights=(128, 128, 128), faults=only(), settings=settings, proxies=1, incidents=order)
+
+
 def deaths(seed: int) -> ClusterScenario:
     """Nodes are killed, with or without their records, and some stay down for a long time."""
     rng = random.Random(seed)
@@ -213,7 +240,8 @@ def mixed(seed: int) -> ClusterScenario:
     rng = random.Random(seed)
     skew = rng.choice((0.0, 10.0))
     # An unsharded store discards the unreplicated writes of a replaced primary, which the final check would take for a loss.
-    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double", "upgrade", *QUORUM_FAULT_KINDS)]
+    omitted = ("switch", "double", "upgrade", *QUORUM_FAULT_KINDS, *SERVING_FAULT_KINDS)
+    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in omitted]
     weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
     faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)
     return ClusterScenario(

@@ -21,6 +21,8 @@ from hypercache.testing.cluster.long_work import LongWork
 from hypercache.testing.cluster.observed_data import ObservedData, Version, store_of
 from hypercache.testing.cluster.quorum_load import QuorumLoad
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
+from hypercache.testing.cluster.serving.incidents import Incidents
+from hypercache.testing.cluster.serving.waits import WaitLoad
 from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
@@ -71,13 +73,17 @@ class _Run:
             host.disk.sync_seconds = scenario.sync_seconds
             if scenario.drift:
                 host.rate += world.random.uniform(-1, 1) * scenario.drift
-        self._script, self._episodes = scenario.script, scenario.episodes
-        self.load: ClusterLoad | TransferLoad | QuorumLoad | LongWork
+        self._scenario = scenario
+        self.load: ClusterLoad | TransferLoad | QuorumLoad | LongWork | WaitLoad | Incidents
         keys: list[bytes] = []
         if scenario.quorum_replicas:
             self.load = QuorumLoad(world, scenario)
         elif scenario.long_work:
             self.load = LongWork(world)
+        elif scenario.incidents:
+            self.load = Incidents(world)
+        elif scenario.waits:
+            self.load = WaitLoad(world, scenario, self._record_violation)
         elif scenario.transfers:
             self.load = TransferLoad(world, scenario, self._record_violation)
             keys = list(ACCOUNTS)
@@ -92,11 +98,16 @@ class _Run:
         """Run the workload with faults, repair them, and check the result. Raises InvariantError on a violation."""
         world = self.world
         world.start()
+        for _ in range(self._scenario.proxies):
+            world.add_proxy()
         # Let all nodes connect and see each other in sync.
         world.clock.advance(_POLL_INTERVAL_SECONDS)
         load = self.load
         if isinstance(load, LongWork):
-            load.play(seconds, self._episodes)
+            load.play(seconds, self._scenario.episodes)
+            return
+        if isinstance(load, Incidents):
+            load.play(self._scenario.incidents)
             return
         load.start()
         if isinstance(load, QuorumLoad):
@@ -119,12 +130,12 @@ class _Run:
 
     def _play_quorum(self, load: QuorumLoad, seconds: float) -> None:
         director = Director(self.world, load)
-        if self._script is None:
+        if self._scenario.script is None:
             director.must_recover = False
             self._nemesis.start()
             self._advance(seconds)
         else:
-            director.run(self._script)
+            director.run(self._scenario.script)
         self._nemesis.stop()
         load.stop()
         if violation := load.violation():
@@ -236,7 +247,7 @@ class _Run:
     def _hosts(self) -> list[Host]:
         return [host for host in self.world.hosts.values() if host.alive]
 
-    def _check_final_reads(self, load: ClusterLoad | TransferLoad) -> None:
+    def _check_final_reads(self, load: ClusterLoad | TransferLoad | WaitLoad) -> None:
         """Check that clients can read, count and scan the keys."""
         answered: list[bool] = []
         load.read_all(lambda: answered.append(True))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -55,6 +56,7 @@ class World:
         self.leaving: set[int] = set()
         self.stalled: set[tuple[int, int, str]] = set()  # the sender, receiver and kind of quorum requests that are held back
         self.loss = self.duplication = 0.0  # the probabilities that a quorum request is dropped, and that it arrives twice
+        self.stepped_at = -inf  # the true time at which the last `step_clocks` is complete
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         # The machines of the nodes and of the proxies, by their node ids.
         self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, 1)}
@@ -124,6 +126,17 @@ class World:
         host.left = True
         host.stop(durable=False)
 
+    def is_healthy(self) -> bool:
+        """Return whether all nodes run, reach each other, and are marked as up and in sync."""
+        members = self.log.state.members
+        return all(
+            members[number].may_be_primary
+            and not host.is_stopping
+            and members[number].boot == host.identity.boot
+            and all(self.log.reaches(number, other) for other in self.hosts)
+            for number, host in self.hosts.items()
+        )
+
     def step_clocks(self, seconds: float, within: float = 0.0) -> None:
         """Move all wall clocks forward, or back if ``seconds`` is negative. Each steps at a random time ``within`` seconds."""
 
@@ -132,6 +145,7 @@ class World:
 
         self.trace(f"all clocks step by {seconds:+g} s within {within:g} s")
         self.log.ahead += seconds
+        self.stepped_at = self.clock.seconds() + within
         for machine in self.machines.values():
             if within:
                 self.clock.schedule(self.random.uniform(0.0, within), step, machine)
