@@ -103,6 +103,8 @@ class ImportWatchdog:
         is_killed = absent_seconds >= IMPORT_KILLED_SECONDS and not any(each.positions for each in checkpoints)
         if not (gives_up or (is_killed and self._owns_mode)) or await self._has_importer():
             return
+        if await connection.request("DBSIZE") > bool(stored):
+            return  # an application has a store of that name
         cause = "a database was flushed" if is_flushed else f"no importer has been connected for {absent_seconds:.0f} s"
         if self._keyspace.importing and (self._owns_mode or is_flushed):
             await connection.request("HYPERCACHE.CONFIG", "RESET", IMPORT_MODE)

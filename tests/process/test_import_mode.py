@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import signal
+import time
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import redis
 
+from hypercache.limits import IMPORT_FLUSHED_SECONDS
+from hypercache.transfer.connection import pack
 from tests.conftest import wait_until
 from tests.harness.processes import Member, ProcessCluster
 from tests.process.test_planned_events import LEVELS
 from tests.transfer.data import connect, hypercache
+from tests.transfer.test_unfinished import is_mode_on, signalled
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 KEYS = [f"{{{number}}}" for number in range(12)]
@@ -75,3 +83,20 @@ def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: Proce
 
 def test_a_new_node_accepts_the_mode_at_once(cluster: ProcessCluster) -> None:
     assert cluster.add().client().config_set("import-mode", "yes")
+
+
+def test_leader_ends_the_mode_of_a_killed_import_only_when_no_member_has_an_importer(
+    cluster: ProcessCluster, tmp_path: Path
+) -> None:
+    nodes, proxy = cluster.form(), cluster.add(role="proxy")
+    for level in LEVELS[1:]:
+        proxy.client().execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
+    (tmp_path / "a.aof").write_bytes(pack("SET", "key", "value"))
+    result = signalled(proxy.resp_at, tmp_path / "a.aof", signal.SIGKILL)
+    assert result.returncode == -signal.SIGKILL, result.stderr
+    with connect(proxy.resp_at) as other:
+        other.execute_command("CLIENT", "IMPORT-SOURCE", "ON")
+        nodes[1].client().flushall()
+        time.sleep(2 * IMPORT_FLUSHED_SECONDS)  # lets the importer's presence last
+        assert is_mode_on(nodes[2].resp_at)
+    wait_until(lambda: not any(is_mode_on(each.resp_at) for each in cluster.members), what="the end of import mode")

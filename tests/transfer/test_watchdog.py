@@ -23,7 +23,7 @@ class Cluster:
     def __init__(self, *, resumable):
         positions = {"": Position("id", 1, 0)} if resumable else {}
         self.checkpoint = Checkpoint(["source"], False, ClusterReport((REPORT,)), positions)
-        self.name = b"first"
+        self.name, self.keys = b"first", 1
         self.keyspace = SimpleNamespace(logged={CHECKPOINT_STORE}, importing=True)
         self.report, self.now, self.has_importer, self.is_leader, self.is_down = REPORT, 0.0, False, True, False
         self.watchdog = ImportWatchdog(
@@ -41,6 +41,8 @@ class Cluster:
         self.keyspace.importing &= name != "HYPERCACHE.CONFIG"
         if name == "HYPERCACHE.STORE":
             self.keyspace.logged.clear()
+        if name == "DBSIZE":
+            return succeed(self.keys)
         if name == "HGETALL":
             return succeed({self.name: msgspec.json.encode(self.checkpoint)})
         return succeed([msgspec.json.encode(self.report)])
@@ -99,3 +101,9 @@ def test_import_that_no_check_has_seen_gets_its_own_time():
     cluster.name, cluster.keyspace.importing = b"second", True
     assert cluster.after(IMPORT_ABANDONED_SECONDS) == (True, True)
     assert cluster.after(IMPORT_KILLED_SECONDS) == (False, True)
+
+
+def test_store_with_other_keys_is_not_dropped():
+    cluster = Cluster(resumable=True)
+    cluster.keys = 2
+    assert cluster.after(IMPORT_ABANDONED_SECONDS) == (True, True)
