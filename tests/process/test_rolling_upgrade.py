@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,9 +19,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 ROOT = Path(__file__).parents[2]
-FIRST_RELEASE = "7382932"
-SECOND_RELEASE = "c86b21b"
-THIRD_RELEASE = "4654dcb1"
+FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = released_source.COMMITS[:4]
 HELD = "cluster.max_feature_level=3"
 """Lets older releases join a cluster that this one has founded."""
 
@@ -208,10 +207,11 @@ def test_streams_stay_identical_and_newer_commands_wait_for_the_upgrade(
                 assert until(lambda key=key: client("XDELEX", key, "IDS", 1, 9)) == [1]
 
 
+@pytest.mark.parametrize("release", [THIRD_RELEASE, FOURTH_RELEASE])
 def test_an_older_replica_applies_the_deltas_and_streams_of_the_compiled_sender(
-    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str
 ) -> None:
-    extract(THIRD_RELEASE, tmp_path / "release")
+    extract(release, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     new = start("new", settings=[HELD])
     old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
@@ -399,6 +399,45 @@ def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_releas
     assert c.process.wait(PATIENCE_SECONDS) != 0
     assert "needs release 0.4.0 or later" in c.log.read_text()
     assert files == {path: path.read_bytes() for path in c.directory.rglob("*") if path.is_file()}
+
+
+def test_release_of_the_same_level_is_upgraded_and_rolled_back(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(FOURTH_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    old = {"PYTHONPATH": str(tmp_path / "release"), "PYTHONDONTWRITEBYTECODE": ""}
+    nodes = a, b, c = old_cluster(start, old)
+    write(a, "old")
+    restart(a, {}, nodes)
+    write(a, "mixed")
+    check(b, "old", "mixed")
+    for node in (b, c):
+        restart(node, {}, nodes)
+    write(b, "new")
+    for node in (a, b):
+        restart(node, old, nodes)
+    for node in (a, c):
+        check(node, "old", "mixed", "new")
+
+
+@pytest.mark.parametrize("release", released_source.COMMITS)
+def test_an_older_node_keeps_its_link_when_master_names_are_shared(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str
+) -> None:
+    extract(release, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    old = start("old", environment={"PYTHONPATH": str(tmp_path / "release")})
+    new = start("new", join=[old])
+    until(lambda: in_sync(new, 2))
+    logged = [len(each.log.read_text()) for each in (old, new)]
+    with new.client() as client:
+        for number in range(200):
+            assert client("SENTINEL", "get-master-addr-by-name", f"name{number}")
+        # Forwarded commands follow the names on the link.
+        assert [client("INCR", f"key:{number}") for number in range(20)] == [1] * 20
+    for node, size in zip((old, new), logged, strict=True):
+        assert re.findall(r".*#(?:warn|error|critical)].*", node.log.read_text()[size:]) == []
 
 
 def test_a_proxy_shows_the_hold_and_passes_on_the_command_that_ends_it(start: Callable[..., Node]) -> None:
