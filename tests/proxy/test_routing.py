@@ -35,6 +35,14 @@ def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
     assert [len(node.store) for node in net.nodes.values()] == [0, 0, 0]
 
 
+@pytest.mark.parametrize("words", ["MSETEX 0 k v", "MSETEX x k v", "MSETEX 9 k v", "ZUNION 0 k"])
+def test_invalid_number_of_keys_gets_the_error_of_a_node(words: str) -> None:
+    net = RouterNet(2)
+    expected = net.nodes[1].client().run(*words.split())
+    assert expected.startswith(b"-ERR")
+    assert Proxy(net).client().run(*words.split()) == expected
+
+
 @both
 def test_commands_after_an_http_line_never_reach_a_node(options: dict[str, Any]) -> None:
     net = RouterNet(2)
