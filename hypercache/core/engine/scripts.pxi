@@ -468,6 +468,8 @@ cdef class ScriptBatch:
         while True:
             runtime, op = self.runtime, self.requests[self.done].op
             was_left = runtime.run_selected()
+            # The script refers to its runtime. That cycle would keep the Lua state alive after SCRIPT FLUSH.
+            runtime.script = None
             if runtime.records and runtime.accessed == SEVERAL_SLOTS:
                 core.server.auto_sharding.record(self.caller.session, self.caller.store, core.entries[op].name)
             now = monotonic_ns()
