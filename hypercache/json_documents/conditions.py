@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from math import prod
+from traceback import clear_frames
 from typing import Any, Final
 
 from hypercache.errors import CommandError
@@ -125,7 +126,9 @@ def _compiled(pattern: str) -> Any:
     _check_pattern(pattern)
     try:
         return regex.compile(pattern, cache_pattern=False)
-    except (regex.error, RecursionError, ValueError, OverflowError):
+    except (regex.error, RecursionError, ValueError, OverflowError) as error:
+        # `regex` keeps an error in a frame of its own traceback. That cycle would hold the callers, and so the document.
+        clear_frames(error.__traceback__)
         return None
     finally:
         # Even without its cache, `regex` keeps the text of every pattern.

@@ -52,6 +52,7 @@ def contained_walk(name: str, session: Session, function: Callable[[], Any], ste
 
     Without ``may_wait``, the walk yields only None.
     """
+    thrown: BaseException | None = None
     try:
         result = step(function)
         if not isinstance(result, Generator):
@@ -70,13 +71,24 @@ def contained_walk(name: str, session: Session, function: Callable[[], Any], ste
                 try:
                     resume = partial(generator.send, (yield from _result_of(name, session, work, may_wait=may_wait)))
                 except FAILURES as failure:
-                    resume = partial(generator.throw, failure)
+                    _drop_traceback(thrown)
+                    resume, thrown = partial(generator.throw, failure), failure
         finally:
             _clean_up(name, session, generator.close)
-    except CommandError:
+    except CommandError as refusal:
+        if refusal is thrown:
+            raise CommandError(refusal.line) from None
         raise
     except FAILURES as failure:
         raise internal_error(name, session, failure) from None
+    finally:
+        _drop_traceback(thrown)
+
+
+def _drop_traceback(thrown: BaseException | None) -> None:
+    """Break the cycle between an exception that was thrown into a generator, and the frames that have passed it on."""
+    if thrown is not None:
+        thrown.__traceback__ = None
 
 
 def _result_of(name: str, session: Session, work: Any, *, may_wait: bool) -> Steps:

@@ -57,8 +57,12 @@ class Contention:
             start()
             return
 
+        timer: Any = None
+
         def resume() -> None:
+            nonlocal timer
             del self._waiting[timer]
+            timer = None  # it refers to this function
             start()
 
         timer = self._clock.callLater(RAFT_RETRY_PRIORITY_SECONDS, resume)

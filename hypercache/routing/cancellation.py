@@ -58,6 +58,7 @@ class CancellableRequest:
     def answered(self, response: Any) -> Any:
         """Return the response, with a clear error if the node's release has no asynchronous commands."""
         self._forget()
+        self._forget = bool  # it refers to this request
         is_unknown = isinstance(response, wire.CommandReply) and response.replies.startswith(_EARLIER_RELEASE)
         return wire.CommandReply(LACKS_PLUGIN) if is_unknown else response
 

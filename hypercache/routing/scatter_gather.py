@@ -24,7 +24,7 @@ from hypercache.store import STAMP_STEP
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from twisted.internet.interfaces import IReactorTime
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.session import Session
@@ -50,6 +50,29 @@ class FlushOptions(NamedTuple):
     is_backlogged: Callable[[], bool] = bool  # returns whether replication of this node's changes is lagging
     skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)  # the maximum clock skew between nodes
     changed: Callable[[], object] = bool  # called after this node has run its own part, to replicate the changes
+
+
+class _LiveGather:
+    """The state of `ScatterGather._gather_from_live`."""
+
+    def __init__(
+        self,
+        session: Session,
+        task: CommandTask,
+        nodes: list[int],
+        entry: Command,
+        request: list[bytes],
+        callback: Callable[[Mapping[int, bytes]], None],
+    ) -> None:
+        self.session = session
+        self.task = task
+        self.nodes = nodes
+        self.entry = entry
+        self.request = request
+        self.callback = callback
+        self.replies: dict[int, bytes] = {}
+        self.in_flight: set[int] = set()
+        self.timer: IDelayedCall | None = None  # the next attempt; it is active until the command has ended
 
 
 class ScatterGather:
@@ -287,40 +310,36 @@ class ScatterGather:
 
         The task fails on an error that a retry cannot resolve, and at its deadline.
         """
-        replies: dict[int, bytes] = {}
-        in_flight: set[int] = set()
-        timer: Any = None
+        self._ask_missing(_LiveGather(session, task, nodes, entry, request, callback), may_expire=False)
 
-        def missing() -> list[int]:
-            return [node for node in self._reachable() if node in nodes and node not in replies]
+    def _missing(self, gather: _LiveGather) -> list[int]:
+        return [node for node in self._reachable() if node in gather.nodes and node not in gather.replies]
 
-        def on_reply(node: int, reply: list[bytes] | bytes) -> None:
-            in_flight.discard(node)
-            if not timer.active():
-                return
-            if isinstance(reply, list):
-                replies[node] = reply[0]
-                if not missing():
-                    timer.cancel()
-                    callback(replies)
-            elif not reply.startswith(_RETRIED):
-                timer.cancel()
-                task.reply(reply)
+    def _ask_missing(self, gather: _LiveGather, *, may_expire: bool) -> None:
+        gather.timer, waiting = None, self._missing(gather)
+        if gather.replies and not waiting:
+            gather.callback(gather.replies)
+        elif may_expire and not self._may_retry(gather.task):
+            gather.task.refuse(_UNREACHABLE)
+        else:
+            gather.timer = self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._ask_missing, gather, may_expire=True)
+            for node in [each for each in waiting if each not in gather.in_flight]:
+                gather.in_flight.add(node)
+                on_reply = partial(self._on_live_reply, gather, node)
+                self._gather(gather.session, gather.task, [node], gather.entry, gather.request, on_reply, on_reply)
 
-        def attempt(*, may_expire: bool) -> None:
-            nonlocal timer
-            waiting = missing()
-            if replies and not waiting:
-                callback(replies)
-            elif may_expire and not self._may_retry(task):
-                task.refuse(_UNREACHABLE)
-            else:
-                timer = self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, attempt, may_expire=True)
-                for node in [each for each in waiting if each not in in_flight]:
-                    in_flight.add(node)
-                    self._gather(session, task, [node], entry, request, partial(on_reply, node), partial(on_reply, node))
-
-        attempt(may_expire=False)
+    def _on_live_reply(self, gather: _LiveGather, node: int, reply: list[bytes] | bytes) -> None:
+        gather.in_flight.discard(node)
+        if gather.timer is None or not gather.timer.active():
+            return
+        if isinstance(reply, list):
+            gather.replies[node] = reply[0]
+            if not self._missing(gather):
+                gather.timer.cancel()
+                gather.callback(gather.replies)
+        elif not reply.startswith(_RETRIED):
+            gather.timer.cancel()
+            gather.task.reply(reply)
 
     def _run_here(self, session: Session, task: CommandTask) -> None:
         """Run the query for this node's own slots. The reply waits for the same guarantees as any other."""

@@ -118,13 +118,17 @@ def ft_dropindex(session: Session, args: list[bytes]) -> Any:
     if definition is None:
         raise no_such_index(name)
 
-    def drop_definition() -> Generator[Any, Any, bytes]:
-        if not (yield catalog.view.metadata.compare_and_set(name, definition, None)):
-            raise no_such_index(name)
-        return OK
+    return _delete_documents(session, name, definition, b"") if deletes_documents else _drop_definition(session, name, definition)
 
-    def delete_from(start: bytes) -> Shares:
-        return Shares(list_keys, [name, definition, start, b"%d" % DELETE_BATCH_COUNT], delete_batch)
+
+def _drop_definition(session: Session, name: bytes, definition: bytes) -> Generator[Any, Any, bytes]:
+    if not (yield catalog_of(session).view.metadata.compare_and_set(name, definition, None)):
+        raise no_such_index(name)
+    return OK
+
+
+def _delete_documents(session: Session, name: bytes, definition: bytes, start: bytes) -> Shares:
+    """Delete an index's documents in batches, from the key ``start`` on, and then its definition."""
 
     def delete_batch(replies: list[bytes]) -> Generator[Any, Any, bytes | Shares]:
         answers = decode_answers(replies, list[bytes])
@@ -132,11 +136,11 @@ def ft_dropindex(session: Session, args: list[bytes]) -> Any:
         end = min((answer[-1] for answer in answers if len(answer) >= DELETE_BATCH_COUNT), default=None)
         keys = sorted(key for answer in answers for key in answer if end is None or key <= end)
         if not keys:
-            return (yield from drop_definition())
+            return (yield from _drop_definition(session, name, definition))
         decode_reply((yield call(session, b"DEL", *keys)))
-        return delete_from(keys[-1] + b"\0")
+        return _delete_documents(session, name, definition, keys[-1] + b"\0")
 
-    return delete_from(b"") if deletes_documents else drop_definition()
+    return Shares(list_keys, [name, definition, start, b"%d" % DELETE_BATCH_COUNT], delete_batch)
 
 
 @_command(

@@ -142,19 +142,20 @@ class ReadThrough:
         Fires when the records are in the store. Fails with BackendUnavailableError if no storage node could respond.
         """
         fetched: Deferred[None] = Deferred()
-        wanted = list(keys)
+        self._fetch_until_done(store, list(keys), fetched)
+        return fetched
 
+    def _fetch_until_done(self, store: Store, keys: list[bytes], fetched: Deferred[None]) -> None:
         def on_done(error: str | None) -> None:
             if error is None:
                 fetched.callback(None)
             elif error == MUST_WAIT:
                 # Clients' keys took the free memory: try again.
-                self._wait(store, wanted, on_done)
+                self._fetch_until_done(store, keys, fetched)
             else:
                 fetched.errback(BackendUnavailableError(error))
 
-        self._wait(store, wanted, on_done)
-        return fetched
+        self._wait(store, keys, on_done)
 
     def scan(self, store: Store, places: Sequence[tuple[int, bytes]], count: int) -> Deferred[Any]:
         """Load a page of each slot into a store, from one storage node that has the complete slot.

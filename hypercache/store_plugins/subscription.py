@@ -75,6 +75,8 @@ class Subscription:
         self._is_cancelled = True
         self._feed.remove(self)
         self._forget()
+        # An observer usually refers to its subscription. That cycle would keep its index in memory.
+        self._observer = None
 
     def catch_up(self, seconds: float = 5.0) -> Generator[None, None, None]:
         """Deliver all changes, in steps. Use it with ``yield from`` in a command; the observer is then exact until the next yield.

@@ -81,6 +81,7 @@ class _Connection(LineOnlyReceiver):
             chunk, self._unsent = self._unsent[:_CHUNK_BYTES], self._unsent[_CHUNK_BYTES:]
             self.transport.write(bytes(chunk))
         if not self._unsent:
+            self._unsent = None  # an empty view still holds all data
             self.transport.unregisterProducer()
 
     def stopProducing(self) -> None:
@@ -103,8 +104,13 @@ class _Connection(LineOnlyReceiver):
         """Fail the pending request, if any."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
+        self._timer = None  # one that has fired still refers to this connection
         self._closed(self)
         self._end(_READING)
+
+
+def _pool_key(target: Target) -> tuple[str, int, tuple[bytes, ...]]:
+    return target.host, target.port, target.login
 
 
 class TargetConnections:
@@ -120,34 +126,34 @@ class TargetConnections:
     def send(self, target: Target, requests: list[list[bytes]], done: Done) -> None:
         """Send commands that each get a one-line reply (`hypercache.resp.commands.keys.migrate.Targets.send`)."""
         data = b"".join(map(bulks, requests))
-        pool_key = (target.host, target.port, target.login)
-
-        def ask(connection: _Connection, *, kept: bool) -> None:
-            def on_replies(lines: list[bytes], error: str, late: bool) -> None:
-                if error and kept and not lines and not late:
-                    # The target closed the pooled connection while it was idle.
-                    connect()
-                    return
-                if not error:
-                    self._keep(connection, pool_key)
-                done(lines, error)
-
-            connection.ask(data, len(requests), target.timeout_seconds, on_replies)
-
-        def connect() -> None:
-            factory = Factory.forProtocol(lambda: _Connection(self._reactor, self._forget))
-            factory.noisy = False
-            endpoint = HostnameEndpoint(self._reactor, target.host, target.port, timeout=target.timeout_seconds)
-            endpoint.connect(factory).addCallbacks(lambda connection: ask(connection, kept=False), lambda _: done([], _CONNECTING))
-
-        pooled = next((connection for connection, key in self._idle.items() if key == pool_key), None)
+        pooled = next((connection for connection, key in self._idle.items() if key == _pool_key(target)), None)
         if pooled is not None:
             del self._idle[pooled]
-            ask(pooled, kept=True)
+            self._ask(pooled, target, data, len(requests), done, kept=True)
         elif 0 < target.port < 1 << 16:
-            connect()
+            self._connect(target, data, len(requests), done)
         else:
             self._reactor.callLater(0, done, [], _CONNECTING)
+
+    def _ask(self, connection: _Connection, target: Target, data: bytes, count: int, done: Done, *, kept: bool) -> None:
+        def on_replies(lines: list[bytes], error: str, late: bool) -> None:
+            if error and kept and not lines and not late:
+                # The target closed the pooled connection while it was idle.
+                self._connect(target, data, count, done)
+                return
+            if not error:
+                self._keep(connection, _pool_key(target))
+            done(lines, error)
+
+        connection.ask(data, count, target.timeout_seconds, on_replies)
+
+    def _connect(self, target: Target, data: bytes, count: int, done: Done) -> None:
+        factory = Factory.forProtocol(lambda: _Connection(self._reactor, self._forget))
+        factory.noisy = False
+        endpoint = HostnameEndpoint(self._reactor, target.host, target.port, timeout=target.timeout_seconds)
+        endpoint.connect(factory).addCallbacks(
+            lambda connection: self._ask(connection, target, data, count, done, kept=False), lambda _: done([], _CONNECTING)
+        )
 
     def _keep(self, connection: _Connection, pool_key: tuple[str, int, tuple[bytes, ...]]) -> None:
         if len(self._idle) == _POOL_MAX_COUNT:

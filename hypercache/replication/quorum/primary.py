@@ -7,6 +7,7 @@ This module executes the decisions of `hypercache.replication.quorum.model.takeo
 
 from __future__ import annotations
 
+import weakref
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -161,6 +162,14 @@ class QuorumPrimary:
         overdue = self.pending.close_groups()
         self.step_down(list(self.epochs))
         self._fail(overdue)
+        # The components refer to this object, and those cycles would keep its tables in memory after each flush. Requests in
+        # flight still hold the old components. The new ones have no slots, so they start none.
+        closed: QuorumPrimary = weakref.proxy(self)
+        self.comparer = DigestComparer(closed, self._synced)
+        self.puller = TakeoverPuller(closed)
+        self.syncing = ReplicaSyncer(closed)
+        self.groups = GroupWriter(closed, self._local_acks)
+        self._feeds = {}
 
     def deliver(self, epoch: Epoch, slots: Collection[int], event: Event) -> None:
         """Deliver an event to slots of one epoch, and re-evaluate their pending writes if the quorum changes.

@@ -214,7 +214,7 @@ class SyncGroups:
     def _ring_changed(self, old: View, new: View) -> None:
         for name in [name for name in self._separate if self._may_rejoin(name, old, new)]:
             group = self._separate.pop(name)
-            del self._rings[name]
+            self._rings.pop(name).changed.clear()
             group.catch_up.stop()
             self._taken += group.handover.taken
             self._given_up += group.handover.given_up

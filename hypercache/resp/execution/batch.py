@@ -217,21 +217,22 @@ def propose_if_unchanged(
     store, log = session.store, session.store.log
     assert log is not None, "only Raft stores have proposals"
 
-    def propose(log_marks: Mapping[bytes, bytes | None]) -> None:
-        def on_reply(reply: bytes) -> None:
-            if reply == null_array(session.resp) and any(log_marks.values()):
-                # The leader counts every write command as a change, even one that changed nothing. Digests are exact.
-                propose({})
-            else:
-                done(reply)
-
+    def propose(log_marks: Mapping[bytes, bytes | None], on_reply: Callable[[bytes], None]) -> None:
         if is_current():
             marks = {key: digest or log_marks.get(key) or store.content_mark(key) for key, digest in digests.items()}
             submit(session, batch_request(marks, keys, requests), on_reply, reservation)
         else:
             done(null_array(session.resp))
 
-    propose({key: log.log_mark(store.unchanged_until(key)) for key, digest in digests.items() if digest is None})
+    def on_first_reply(reply: bytes) -> None:
+        if reply == null_array(session.resp) and any(first_marks.values()):
+            # The leader counts every write command as a change, even one that changed nothing. Digests are exact.
+            propose({}, done)
+        else:
+            done(reply)
+
+    first_marks = {key: log.log_mark(store.unchanged_until(key)) for key, digest in digests.items() if digest is None}
+    propose(first_marks, on_first_reply)
 
 
 def small_digest(store: StoreLike, key: bytes) -> bytes | None:

@@ -105,6 +105,7 @@ class Waiter:
         self._done = None
         if self.timer is not None and self.timer.active():
             self.timer.cancel()
+        self.timer = None  # one that has fired still refers to this waiter
         self.trying = False
         self.waiting.forget(self)
 

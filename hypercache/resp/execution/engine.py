@@ -123,8 +123,12 @@ class Engine(Executor):
         self._session.server.trackers.stop(self._session)
         self.stalled_requests = []
         self._unread = []
-        self._on_ready = lambda: None
+        self.stop_waking()
         self._parser.clear()
+
+    def stop_waking(self) -> None:
+        """Forget ``on_ready``. It refers to the engine's owner, so it would keep both in a reference cycle."""
+        self._on_ready = lambda: None
 
     def finish(self) -> None:
         """Discard all commands except those whose replies are already pending."""

@@ -63,6 +63,7 @@ class NestedRequest:
             return
         if not engine.stalled:
             self._is_over = True
+            engine.stop_waking()
             assert isinstance(reply, bytes), "the engine joins its replies"
             # A client's connection would be closed instead, because the outcome is unknown.
             self._done(error(session.withheld_error) if session.withheld_error else reply)

@@ -126,15 +126,12 @@ def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) 
 
 def fetch_from_peers(session: Session, digests: Sequence[bytes], then: Callable[[], None]) -> None:
     """Fetch missing scripts from the other nodes, then call ``then``."""
-    router, scripts = session.server.router, session.server.scripting.scripts
-    missing = [digest for digest in dict.fromkeys(digests) if scripts.get(digest) is None]
+    scripts = session.server.scripting.scripts
+    _fetch_each(session, [digest for digest in dict.fromkeys(digests) if scripts.get(digest) is None], then)
 
-    def next_one() -> None:
-        if not missing or router is None:
-            then()
-            return
-        digest = missing.pop()
-        router.run_on_others(session, script_text, [_INTERNAL.encode(), b"text", digest], on_replies)
+
+def _fetch_each(session: Session, missing: list[bytes], then: Callable[[], None]) -> None:
+    router, scripts = session.server.router, session.server.scripting.scripts
 
     def on_replies(replies: list[bytes]) -> None:
         for reply in replies:
@@ -143,9 +140,12 @@ def fetch_from_peers(session: Session, digests: Sequence[bytes], then: Callable[
                 with suppress(CommandError):
                     scripts.of(text_of(reply))
                 break
-        next_one()
+        _fetch_each(session, missing, then)
 
-    next_one()
+    if not missing or router is None:
+        then()
+    else:
+        router.run_on_others(session, script_text, [_INTERNAL.encode(), b"text", missing.pop()], on_replies)
 
 
 @runs_script(

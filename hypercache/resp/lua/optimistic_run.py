@@ -301,6 +301,7 @@ class OptimisticRun:
 
         def begin(end: Callable[[], None]) -> None:
             def ended(reply: bytes) -> None:
+                self._done = done  # this function refers to the run
                 if self._reservation is not None:
                     self._reservation.release()
                 end()

@@ -123,6 +123,7 @@ class _Waiter:
         done, self.done = self.done, None
         if self.timer is not None and self.timer.active():
             self.timer.cancel()
+        self.timer = None  # one that has fired still refers to this waiter
         if done is not None:
             done(self.reached)
 

@@ -187,17 +187,16 @@ def dump_page(session: Session, replies: list[bytes]) -> bytes:
 
 
 def _dump_shares(session: Session, args: list[bytes]) -> Shares:
-    first, last = slot_range(args)
+    return _query_slots(session, *slot_range(args))
 
-    def query(end: int) -> Shares:
-        def join(replies: list[bytes]) -> bytes | Shares:
-            # Nodes stop at different slots if their pages fill up. Then ask again for the range that all of them completed.
-            ends = {int(elements(reply)[0][1:-2]) for reply in replies}
-            return dump_page(session, replies) if len(ends) == 1 else query(min(ends))
 
-        return Shares(share_dump, [b"%d" % first, b"%d" % end], join)
+def _query_slots(session: Session, first: int, end: int) -> Shares:
+    def join(replies: list[bytes]) -> bytes | Shares:
+        # Nodes stop at different slots if their pages fill up. Then ask again for the range that all of them completed.
+        ends = {int(elements(reply)[0][1:-2]) for reply in replies}
+        return dump_page(session, replies) if len(ends) == 1 else _query_slots(session, first, min(ends))
 
-    return query(last)
+    return Shares(share_dump, [b"%d" % first, b"%d" % end], join)
 
 
 @command(

@@ -65,22 +65,22 @@ def randomkey(session: Session, args: list[bytes]) -> bytes:
 
 def _key_shares(session: Session, args: list[bytes]) -> Shares:
     """Query the keys in slot ranges that are small enough not to stall any node."""
-    found = ArrayBuilder()
-
-    def query(first: int, width: int) -> Shares:
-        end = min(first + width, SLOTS)
-
-        def joined(replies: list[bytes]) -> bytes | Pieces | Shares:
-            for reply in replies:
-                found.add_reply(reply)
-            return found.reply() if end == SLOTS else query(end, width)
-
-        return Shares(share_keys, [b"%d" % first, b"%d" % end, args[1]], joined)
 
     def on_counts(replies: list[bytes]) -> Shares:
-        return query(0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies))))
+        return _query_keys(args[1], ArrayBuilder(), 0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies))))
 
     return Shares(share_count, [], on_counts)
+
+
+def _query_keys(pattern: bytes, found: ArrayBuilder, first: int, width: int) -> Shares:
+    end = min(first + width, SLOTS)
+
+    def joined(replies: list[bytes]) -> bytes | Pieces | Shares:
+        for reply in replies:
+            found.add_reply(reply)
+        return found.reply() if end == SLOTS else _query_keys(pattern, found, end, width)
+
+    return Shares(share_keys, [b"%d" % first, b"%d" % end, pattern], joined)
 
 
 def _walk_keys(session: Session, args: list[bytes]) -> Walk:
