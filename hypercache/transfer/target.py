@@ -524,17 +524,16 @@ class Target:
         return True
 
     def _create_store(self) -> bool:
-        """Return whether the store exists. Only an import with import mode cannot do without it."""
-        try:
-            call(self.connection, "HYPERCACHE.STORE", "CREATE", CHECKPOINT_STORE, "LEVEL", "raft")
-        except ConnectionLostError:
-            raise
-        except TransferError as error:
-            if "NOPERM" in str(error) and not self.has_mode:
-                return False
-            if not any(self._has_store() for _ in attempts(_PREDECESSOR_SECONDS)):
-                raise
-        return True
+        """Return whether the store exists. Without it, import mode ends, because nothing would end it if this process is killed."""
+        for _ in attempts(_PREDECESSOR_SECONDS):
+            reply = self.connection.attempt("HYPERCACHE.STORE", "CREATE", CHECKPOINT_STORE, "LEVEL", "raft")
+            if not isinstance(reply, ReplyError) or self._has_store():
+                return True
+        self._report.notes.append(f"the import has no checkpoint, because {self.connection.name} cannot create its store: {reply}")
+        if self.has_mode:
+            call(self.connection, "CONFIG", "SET", "import-mode", "no")
+            self.has_mode = False
+        return False
 
     def _encode(self) -> bytes:
         self._checkpoint.databases = sorted(self.loader.databases)
