@@ -25,11 +25,17 @@ class _ChainedClassMethod(classmethod):  # type: ignore[type-arg]
 class _Hook:
     """Replaces the cached class methods when their class is created, and removes itself."""
 
+    def __init__(self, body: dict[str, Any]) -> None:
+        self._body = body
+
     def __set_name__(self, owner: type, name: str) -> None:
         type.__delattr__(owner, name)
-        for attribute, each in list(vars(owner).items()):
+        for attribute, each in list(self._body.items()):
             if type(each) is classmethod and hasattr(type(each.__func__), "cache_stats"):
-                type.__setattr__(owner, attribute, _ChainedClassMethod(each.__func__))
+                # `NamedTuple` copies the rest of the body to its class after this call.
+                self._body[attribute] = chained = _ChainedClassMethod(each.__func__)
+                if vars(owner).get(attribute) is each:
+                    type.__setattr__(owner, attribute, chained)
 
 
 def watch_class_body() -> None:
@@ -38,7 +44,7 @@ def watch_class_body() -> None:
     while frame is not None and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
         frame = frame.f_back
     if frame is not None and frame.f_locals is not frame.f_globals and "__qualname__" in frame.f_locals:
-        frame.f_locals.setdefault(_HOOK, _Hook())
+        frame.f_locals.setdefault(_HOOK, _Hook(frame.f_locals))
 
 
 def is_in_plain_class_method(function: object) -> bool:

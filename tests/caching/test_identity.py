@@ -23,7 +23,7 @@ from fractions import Fraction
 from functools import partial, wraps
 from pathlib import Path, PurePosixPath
 from types import MappingProxyType, ModuleType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 from uuid import UUID
 
 import pytest
@@ -214,6 +214,16 @@ def test_class_of_a_class_method_is_in_the_key(released: ModuleType) -> None:
         Admins.name.key(7),
         [],
     )
+
+
+@pytest.mark.parametrize("base", [NamedTuple, enum.Enum, Protocol])
+def test_class_method_of_a_special_class_knows_its_class(base: Any) -> None:
+    class Special(base):
+        @classmethod
+        @cached(ttl=1)
+        def find(cls, number: int, language: str = "en") -> None: ...
+
+    assert Special.find.key(7, "de") == vars(Special)["find"].__func__.key(Special, 7, "de")
 
 
 def test_class_method_that_is_added_later_never_derives_a_wrong_key() -> None:
