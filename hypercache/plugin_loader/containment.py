@@ -17,7 +17,8 @@ from hypercache.errors import AuthenticationError, BackendError, WireError
 from hypercache.interfaces import IStorageBackend
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.plugin_loader.replies import FAILURES
-from hypercache.values import type_name_of
+from hypercache.values import type_name_of, type_of
+from hypercache.values.blobs import Blob
 from hypercache.values.rdb_modules import encode_module_value
 
 if TYPE_CHECKING:
@@ -171,11 +172,12 @@ def _converter(converter: Any, guard: _Guard) -> _Overridden:
             raise
         except FAILURES:
             raise ValueError(guard.report("from_rdb")) from None
-        return value
+        # The converter may keep its result, and must not share it with the store. Other types are serialized when stored.
+        return value.copy() if type(value) is Blob else value
 
     def to_rdb(value: Any) -> tuple[int, list[Any]]:
         try:
-            encoding, items = converter.to_rdb(value)
+            encoding, items = converter.to_rdb(type_of(value).copy(value))
             # Only to report an invalid result as the plug-in's failure.
             encode_module_value(converter.name, encoding, items := list(items))
         except FAILURES:

@@ -58,7 +58,8 @@ def head_of(record: StoredRecord) -> bytes:
     String-only releases read every other kind as a tombstone.
     """
     value = record.value
-    kind = _STRING if type(value) is bytes else _DELETION if value is None else _TYPED
+    # A backend plug-in may return a string as any buffer.
+    kind = _STRING if type(value) in (bytes, bytearray, memoryview) else _DELETION if value is None else _TYPED
     return _HEAD.pack(stamp_bytes(record.stamp), record.deadline, kind)
 
 

@@ -19,6 +19,7 @@ from hypercache.resp.blobs import Blob, blob_changed
 from hypercache.resp.murmur import python_murmur64
 from hypercache.resp.replies import simple
 from hypercache.resp.typed import changed
+from hypercache.storage_tier.records import StoredRecord, pack, unpack
 from hypercache.values import BLOB, Encoded, register
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
@@ -157,6 +158,12 @@ def test_resolver_cannot_return_a_value_that_no_node_can_store(value: bytes) -> 
     plugin: Any = type("Resolver", (), {"resolve": lambda *_: Version(value)})()
     assert ConflictResolver("odd", plugin, problems.append).resolve("default", b"k", Version(b"a"), Version(b"b")) is None
     assert problems == ["its value must be plain bytes or a valid Encoded"]
+
+
+@pytest.mark.parametrize("kind", [bytearray, memoryview])
+def test_buffer_from_a_backend_is_a_string(kind: Any) -> None:
+    value = unpack("default", b"k", pack(StoredRecord("default", b"k", kind(b"\x04text"), 0, 1))).value
+    assert (type(value), value) == (bytes, b"\x04text")
 
 
 @pytest.mark.parametrize("seed", [-1, 1 << 64])

@@ -6,11 +6,15 @@ import random
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from twisted.internet.task import Clock
 
 from hypercache.errors import CommandError
+from hypercache.plugin_loader import Plugins
+from hypercache.plugin_loader.containment import contained
 from hypercache.resp.blobs import Blob, blob_changed, look_up_blob, own_blob
 from hypercache.resp.replies import OK
 from hypercache.resp.typed import changed, look_up, own
@@ -331,6 +335,18 @@ def test_view_that_outlasts_its_command_shares_no_value() -> None:
     for each in (blob, views[0].get(b"k"), views[0].own(b"k")):
         each.write(0, b"never stored")
     assert bytes(client.session.store.get(b"k") or b"") == TEXT
+
+
+def test_converter_shares_no_blob_with_the_store() -> None:
+    kept = new_blob()
+    plugin = SimpleNamespace(
+        name="sheet-rdb", type_name="sheet", from_rdb=lambda *_: kept, to_rdb=lambda blob: (blob.resize(1) or 1, [])
+    )
+    (converter,) = contained(Plugins(converters=(plugin,)), Clock()).converters
+    restored = converter.from_rdb(1, [])
+    kept.resize(1)
+    assert converter.to_rdb(restored) == (1, [])
+    assert bytes(restored) == TEXT
 
 
 def test_view_stands_for_its_store() -> None:
