@@ -478,7 +478,8 @@ class Store:
     def get(self, key: bytes) -> Any:
         """Return the value of a live key, or None, and count the access."""
         table = self.table
-        value = None if self._expires_now(key) else table.get(key)
+        # The comparison saves a call while no key is due.
+        value = None if table.soonest <= table.now_ms and self._expires_now(key) else table.get(key)
         if value is None:
             table.misses += 1
             if self._events is not None:
@@ -715,7 +716,8 @@ class Store:
             by: a deterministic command that turns the previous value into this one on any node. For a large value, only this
                 command is replicated. None if there is no such command, or it is not shorter than the value.
         """
-        deadline = self.deadline(key) or 0
+        table = self.table
+        deadline = (table.deadline(key) if table.soonest > table.now_ms else self.deadline(key)) or 0
         if self._due is not None:
             field_expiry.linger(self, key, value)
         logs_deltas = self.dirty is not None and self._conflict_resolver is None

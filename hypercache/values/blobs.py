@@ -131,7 +131,11 @@ class Blob:
         if size - length + len(data) > VALUE_MAX_BYTES:
             self._check_growth(size - length + len(data))
         if length == size:
-            self._keep_pages_from(0)
+            if self.is_committed and 0 < size <= _PAGE_BYTES:
+                # A shortcut for small JSON documents.
+                self.is_committed, self._replaced = False, {0: self._pages[0]}
+            else:
+                self._keep_pages_from(0)
             self._size = size = len(data)
             self._pages = [data] if 0 < size <= _PAGE_BYTES else _paged(data, 0)
             self._splices, self._kept, self._written = (), 0, {0: size}
