@@ -16,7 +16,7 @@ from hypercache.resp.lua.optimistic_run import OVERLAYS
 from hypercache.store import Store
 from hypercache.values import Opaque, type_of
 from hypercache.values.blobs import Blob
-from hypercache.values.registry import is_built_in
+from hypercache.values.registry import is_built_in, stored_form
 from hypercache.values.tags import Tagged
 
 if TYPE_CHECKING:
@@ -182,8 +182,7 @@ class RestrictedStore:
         self._require("TYPES")
         if type(value) is Opaque:
             return type_of(value).copy(value)
-        # The store serializes a plug-in's type, and refuses an unknown one.
-        return checked_collection(value) if is_built_in(value) else value
+        return checked_collection(value) if is_built_in(value) else stored_form(value, copies=True)
 
     def _blob_to_store(self, key: bytes, blob: Blob) -> Blob:
         self._check_blob(blob)

@@ -287,8 +287,11 @@ def is_plugin_value(value: object) -> bool:
     return type_of(value).code > BUILT_IN_CODE_MAX
 
 
-def stored_form(value: Any) -> Opaque:
-    """Serialize a plug-in's value, without tags, for a table. Raises CommandError if it has no registered type, or that fails."""
+def stored_form(value: Any, *, copies: bool = False) -> Opaque:
+    """Serialize a plug-in's value, without tags, for a table. Raises CommandError if it has no registered type, or that fails.
+
+    With ``copies``, the result has a decoded copy instead of the object, so that later changes to the object do not affect it.
+    """
     if type(value) not in _by_class:
         raise CommandError(f"ERR a plug-in wrote a value of the class {type(value).__name__}, which is no registered type")
     data = encoded(value)
@@ -296,11 +299,11 @@ def stored_form(value: Any) -> Opaque:
     if len(data) > VALUE_MAX_BYTES:
         raise CommandError(f"ERR a plug-in wrote a value of {len(data)} bytes, and the limit is {VALUE_MAX_BYTES}")
     try:
-        # What a replica or a restarted node gets. Later changes to the plug-in's object do not affect it.
+        # A replica or a restarted node must be able to decode it.
         copy = decoded(data)
     except MalformedMessageError as error:
         raise CommandError(f"ERR {error}") from error
-    return Opaque(data, len(data) + _checked_size(value), copy)
+    return Opaque(data, len(data) + _checked_size(value), copy if copies else value)
 
 
 def _checked_size(value: Any) -> int:
