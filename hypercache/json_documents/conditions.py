@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.regex_search import is_found
-from hypercache.json_documents.selectors import Condition, Deadline, Evaluation, Match, Segment, select
+from hypercache.json_documents.selectors import Condition, Deadline, Evaluation, Match, Segment, select, single_key, values_at
 from hypercache.json_documents.value_sets import ValueSet
 
 PATTERN_LENGTH_MAX: Final = 1024
@@ -70,7 +70,15 @@ def query(segments: Sequence[Segment], *, from_root: bool) -> Operand:
     """Return the operand for a path that starts with ``$`` or ``@``."""
     if from_root:
         return _RootQuery(segments)
-    return lambda match, evaluation: [each.get() for each in select(segments, match, evaluation)]
+    keys = list(map(single_key, segments))
+    is_static = None not in keys
+
+    def values(match: Match, evaluation: Evaluation) -> Sequence[Any]:
+        if is_static and evaluation.meter is None:
+            return values_at(match.get(), keys)
+        return [each.get() for each in select(segments, match, evaluation)]
+
+    return values
 
 
 def equal(left: Any, right: Any) -> bool:
@@ -161,7 +169,9 @@ def comparison(left: Operand, symbol: str, right: Operand) -> Condition:
 
     def holds(match: Match, evaluation: Evaluation) -> bool:
         others, values = right(match, evaluation), left(match, evaluation)
-        if not others:
+        if not others or not values:
+            if evaluation.meter is None:
+                evaluation.deadline.check()
             return False
         if compare and len(values) * len(others) > _PAIRS_MAX and evaluation.meter is None:
             return _value_set(left, values, evaluation).has_pair(symbol, _value_set(right, others, evaluation))

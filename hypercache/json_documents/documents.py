@@ -81,6 +81,8 @@ def path_argument(argument: bytes) -> Path:
 
 def path_arguments(arguments: Sequence[bytes], deadline: Deadline) -> dict[bytes, Path]:
     """Parse several paths, after checking the lengths of all."""
+    if len(arguments) == 1:
+        return {arguments[0]: path_argument(arguments[0])}
     check_path_length(max(map(len, arguments), default=0))
     paths = {}
     for each in dict.fromkeys(arguments):

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.path_parser import PathParser
-from hypercache.json_documents.selectors import Children, Deadline, Evaluation, Match, Segment, select
+from hypercache.json_documents.selectors import Deadline, Evaluation, Match, select, single_key, values_at
 from hypercache.json_documents.stepwise import Meter, StepwiseReader, TooManyOperationsError
 from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
 
@@ -27,12 +27,6 @@ PATH_BYTES_MAX: Final = 64 << 10
 
 _PATHS_CACHED: Final = 1024
 _CACHED_BYTES_MAX: Final = 256
-
-
-def _single_key(segment: Segment) -> str | int | None:
-    if isinstance(segment, Children) and len(segment.selectors) == 1 and not isinstance(key := segment.selectors[0], slice):
-        return key
-    return None
 
 
 def _is_plain_name(key: str | int | None) -> bool:
@@ -76,7 +70,7 @@ class Path:
         self.jsonpath = text
         parser = PathParser(text)
         self.segments = parser.parse()
-        self._keys: list[Any] = [_single_key(each) for each in self.segments]
+        self._keys: list[Any] = [single_key(each) for each in self.segments]
         self.is_root = not self.segments
         self.is_static = None not in self._keys
         self.last_name: str | None = self._keys[-1] if self._keys and isinstance(self._keys[-1], str) else None
@@ -88,18 +82,20 @@ class Path:
         if not self.is_static:
             root = Match([document], 0)
             return [each.get() for each in select(self.segments, root, Evaluation(root, meter or Deadline(), meter))]
-        for key in self._keys:
-            if type(document) is not (dict if type(key) is str else list):
-                return []
-            try:
-                document = document[key]
-            except LookupError:
-                return []
-        return [document]
+        return values_at(document, self._keys)
 
     def matches(self, root: Match, deadline: Deadline) -> list[Match]:
         """Return the positions of the matching values. It decodes only the values that it must look into."""
-        return select(self.segments, root, Evaluation(root, deadline, is_decoded=False), is_decoded=False)
+        evaluation = Evaluation(root, deadline, is_decoded=False)
+        if not self.is_static:
+            return select(self.segments, root, evaluation, is_decoded=False)
+        # One match needs no count, which saves a quarter of the time of a small JSON.GET.
+        matches = [root]
+        for segment in self.segments:
+            deadline.check()
+            if not (matches := list(segment.select(matches[0], evaluation))):
+                break
+        return matches
 
     def parents(self, root: Match, deadline: Deadline) -> list[Match]:
         """Like `matches`, without the last segment."""

@@ -117,6 +117,7 @@ class Evaluation(Struct, gc=False):
         """
         if self.meter is not None:
             return compute()
+        self.deadline.check()
         if key not in self.results:
             self.results[key] = compute()
         result: _Result = self.results[key]
@@ -209,6 +210,25 @@ class Descendants(Segment, frozen=True):
             value = match.get()
             yield match
             pending += reversed([match.child(key) for key in _keys(value) if type(value[key]) in (dict, list)])
+
+
+def single_key(segment: Segment) -> str | int | None:
+    """Return the name or index of a segment that selects at most one value, or else None."""
+    if isinstance(segment, Children) and len(segment.selectors) == 1 and not isinstance(key := segment.selectors[0], slice):
+        return key
+    return None
+
+
+def values_at(value: Any, keys: Iterable[Any]) -> list[Any]:
+    """Return the match of names and indexes in a decoded value, if there is one. This is much faster than `select`."""
+    for key in keys:
+        if type(value) is not (dict if type(key) is str else list):
+            return []
+        try:
+            value = value[key]
+        except LookupError:
+            return []
+    return [value]
 
 
 def _check_least_count(segment: Segment, matches: list[Match], deadline: Deadline) -> None:

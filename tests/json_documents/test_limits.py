@@ -185,6 +185,13 @@ def test_expensive_path_ends_at_the_time_limit(path: str, monkeypatch: pytest.Mo
     assert client.call("JSON.GET", "k").decode() == nested(100)
 
 
+@pytest.mark.parametrize("condition", ["1 == 2", "@.a == 1", "@ == $.a", "@.a"])
+def test_every_kind_of_condition_checks_the_time_limit(condition: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = JSONClient(json.dumps([0] * 100))
+    monkeypatch.setattr(selectors, "monotonic", itertools.count(0, 0.1).__next__)
+    assert "took longer" in str(client.call("JSON.GET", "k", f"$[?({condition})]"))
+
+
 def test_matches_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(selectors, "MATCHES_MAX", 100)
     assert "more than 100 values" in str(JSONClient(nested(10)).call("JSON.GET", "k", "$" + "[0,0]" * 7))
