@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
 
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
@@ -15,20 +18,17 @@ from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.metadata_flush import flush_metadata, flushable_names
 from hypercache.resp.replies import OK, error
-from hypercache.resp.table import Shares
+from hypercache.resp.session import Session
+from hypercache.resp.table import Command, Shares
 from hypercache.routing.flush import OwnSlotsFlush
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.store import STAMP_STEP
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.resp.session import Session
-    from hypercache.resp.table import Command
     from hypercache.routing.router import Router
 
     OnReplies = Callable[[list[bytes]], None]
@@ -52,27 +52,18 @@ class FlushOptions(NamedTuple):
     changed: Callable[[], object] = bool  # called after this node has run its own part, to replicate the changes
 
 
-class _LiveGather:
-    """The state of `ScatterGather._gather_from_live`."""
+class _LiveGather(msgspec.Struct, eq=False):
+    """The arguments and the state of `ScatterGather._gather_from_live`."""
 
-    def __init__(
-        self,
-        session: Session,
-        task: CommandTask,
-        nodes: list[int],
-        entry: Command,
-        request: list[bytes],
-        callback: Callable[[Mapping[int, bytes]], None],
-    ) -> None:
-        self.session = session
-        self.task = task
-        self.nodes = nodes
-        self.entry = entry
-        self.request = request
-        self.callback = callback
-        self.replies: dict[int, bytes] = {}
-        self.in_flight: set[int] = set()
-        self.timer: IDelayedCall | None = None  # the next attempt; it is active until the command has ended
+    session: Session
+    task: CommandTask
+    nodes: list[int]
+    entry: Command
+    request: list[bytes]
+    callback: Callable[[Mapping[int, bytes]], None]
+    replies: dict[int, bytes] = msgspec.field(default_factory=dict)
+    in_flight: set[int] = msgspec.field(default_factory=set)
+    timer: Any = None  # the next attempt; it is active until the command has ended
 
 
 class ScatterGather:

@@ -159,6 +159,10 @@ class GroupWriter:
         for group in list(self._pending.groups):
             self._dissolve(group)
 
+    def close(self) -> None:
+        """Forget the groups of the last tick. Through their replies and the plan, they refer to this object."""
+        self._old = []
+
     def _dissolve(self, group: WriteGroup) -> None:
         if group is self._open:
             self._open, self._keys = None, {}

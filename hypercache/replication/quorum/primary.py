@@ -164,6 +164,7 @@ class QuorumPrimary:
         self._fail(overdue)
         # The components refer to this object, and those cycles would keep its tables in memory after each flush. Requests in
         # flight still hold the old components. The new ones have no slots, so they start none.
+        self.groups.close()
         closed: QuorumPrimary = weakref.proxy(self)
         self.comparer = DigestComparer(closed, self._synced)
         self.puller = TakeoverPuller(closed)
