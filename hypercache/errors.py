@@ -138,6 +138,7 @@ class RefusedError(RequestError):
     def __init__(self, code: int, text: str, retry_after: float | None = None) -> None:
         super().__init__(f"the peer refused with 0x{code:04x}: {text}")
         self.code = code
+        self.text = text
         self.retry_after = retry_after
 
 

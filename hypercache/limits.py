@@ -233,6 +233,16 @@ REPLICATION_OUTBOX_DISCOUNT_COUNT: Final = 16
 BULK_WAIT_SECONDS: Final = 60.0
 BULK_POLL_SECONDS: Final = 0.005
 WAIT_RESPONSE_SECONDS: Final = 0.25
+WAIT_REPEATED_RESPONSE_SECONDS: Final = 1.0
+# A node keeps the positions of a WAIT for its next query for this long, and for this many WAITs. Beyond that it captures new ones.
+WAIT_CAPTURE_SECONDS: Final = 10.0
+WAIT_CAPTURES_MAX_COUNT: Final = 4096
+# The failures that a node remembers, and those per connection and store. A repeated WAIT that needs an older one gets UNKNOWN.
+WAIT_FAILURES_MAX_COUNT: Final = 256
+WAIT_INTERRUPTED_MAX_COUNT: Final = 16
+# Changes are sent before this many scripts per second, and in a burst. Further scripts leave them to the send of each millisecond.
+SCRIPT_SENDS_PER_SECOND: Final = 500
+SCRIPT_SENDS_BURST_COUNT: Final = 200
 """A node that counts its replicas for WAIT responds after this time, even if it still waits for acks."""
 REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
@@ -701,6 +711,8 @@ STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it waits for a leader if it may serve without one, and how often it retries. Held commands time out later than that.
 STALL_CONFIRM_SECONDS: Final = 4.0
 STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
+# How long it then holds confirmations while it is marked down, or lacks the link to a live member.
+REJOIN_MAX_SECONDS: Final = 3.0
 # Commands that began longer ago than this may have been in progress during a stall. With `STALL_SECONDS` and a heartbeat interval,
 # it must stay below the silence after which a node is suspected.
 REPLY_DELAY_MS: Final = 250
@@ -765,6 +777,7 @@ READY_LINKS_SECONDS: Final = 2.0
 READY_POLL_SECONDS: Final = 0.02
 READY_REPORT_SECONDS: Final = 10.0
 DRAIN_SECONDS: Final = 10.0
+DRAIN_POLL_SECONDS: Final = 0.005
 # A node that leaves the cluster stays a member for at most this long after it gave up its slots, to answer its clients.
 LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
 # A node that finds its own removal in the log asks the leader this often whether it has applied the whole log.

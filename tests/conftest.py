@@ -36,7 +36,18 @@ settings.register_profile("steady", deadline=None, derandomize=True, max_example
 settings.load_profile("steady")
 
 TESTS = Path(__file__).parent
-CLUSTERS = {"cluster", "harness", "proxy", "raft_driver", "raft_stores", "replication", "routing", "storage_tier", "testing"}
+CLUSTERS = {
+    "cluster",
+    "harness",
+    "proxy",
+    "raft_driver",
+    "raft_stores",
+    "replication",
+    "routing",
+    "serving",
+    "storage_tier",
+    "testing",
+}
 """Test folders that start in-process clusters. Most of their work is proportional to the number of slots."""
 
 PATIENCE_SECONDS = 180.0

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.changes.outbox import Change
+    from hypercache.changes.position import StreamPosition
     from hypercache.changes.traced_keys import TracedKeys
     from hypercache.cluster.clients.auto_sharding import AutoSharding
     from hypercache.cluster.clients.pubsub import ClusterPubSub
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
     from hypercache.resp.acl.account import Account
     from hypercache.resp.acl.permissions import Grants, Permissions
     from hypercache.resp.client_writes import ClientWrites
-    from hypercache.resp.commands.cluster.wait import WaitService
     from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from hypercache.resp.stats.slowlog_monitor import CommandMonitor
     from hypercache.resp.stats.tracing import Sampler
     from hypercache.resp.table import Blocks, Command
+    from hypercache.resp.wait.service import WaitService
     from hypercache.routing.bundles import Bundles
     from hypercache.routing.command_handler import CommandHandler, _CommandRunner
     from hypercache.routing.forwarding import Forwarding
@@ -118,6 +119,7 @@ if TYPE_CHECKING:
     permissions: list[contracts.PermissionsLike] = [cast("Permissions", ...)]
     account: list[contracts.AccountLike] = [cast("Account", ...)]
     transaction: list[contracts.TransactionLike[Command]] = [cast("Transaction", ...)]
+    stream_position: list[contracts.StreamPositionLike] = [cast("StreamPosition", ...)]
     client_writes: list[contracts.ClientWritesLike] = [cast("ClientWrites", ...)]
     waiters: list[contracts.WaitersLike] = [cast("Waiters", ...)]
     replica_acks: list[contracts.ReplicaAcksLike[StoreLike]] = [cast("ReplicaAcks", ...)]

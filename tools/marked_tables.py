@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Regenerates the message and metric tables between the markers in docs/reference."""
+"""Regenerates the tables of messages, metrics and reasons between the markers in docs."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ from pathlib import Path
 from typing import Final
 
 from hypercache.admin import document as metrics
+from hypercache.serving import document as reasons
 from hypercache.wire import document as messages
 
-DOCS: Final = Path(__file__).parents[1] / "docs" / "reference"
+DOCS: Final = Path(__file__).parents[1] / "docs"
 TABLES: Final = {
-    "metrics.md": (metrics.BEGIN, metrics.metric_tables, metrics.END),
-    "wire-protocol.md": (messages.BEGIN, messages.message_table, messages.END),
+    "reference/metrics.md": (metrics.BEGIN, metrics.metric_tables, metrics.END),
+    "reference/wire-protocol.md": (messages.BEGIN, messages.message_table, messages.END),
+    "internals/consistency.md": (reasons.BEGIN, reasons.reason_table, reasons.END),
 }
 
 

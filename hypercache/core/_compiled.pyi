@@ -289,6 +289,8 @@ def runtime_for(lua_module: str, memory_max: int) -> LuaRuntime | None: ...
 class SharedState(Generic[_StoreT, _SessionT, _CommandT]):
     paused: bool
     lacks_features: bool
+    checks_scripts: bool
+    position: object
     slow_ns: int
     request_bytes: int
     reply_bytes: int

@@ -9,6 +9,7 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.former_names import serving
 from hypercache.former_names.protocols import add_contract_members, declare_store_time
 from hypercache.listeners import Listeners
 
@@ -251,6 +252,8 @@ ADAPTERS: Final = {
     "caching.functions": _accept_bound_instance,
     "caching.transports": _add_next_warning,
     "changes.merge": declare_store_time,
+    "cluster.fences.majority_fence": serving.adapt_majority_fence,
+    "cluster.fences.stall_fence": serving.adapt_stall_fence,
     "core.contracts": add_contract_members,
     "proxy.reads": _add_serve_near,
     "proxy.router": _add_batches,
@@ -258,9 +261,13 @@ ADAPTERS: Final = {
     "replication.stream.replicator": _adapt_replicator,
     "replication.sync.groups": _report_awaited_slots,
     "replication.sync.stale_writes": _default_failover_records,
+    "replication.write_history": serving.adapt_write_history,
+    "resp.client_writes": serving.adapt_client_writes,
     "resp.table": _add_everywhere,
+    "resp.wait.progress": serving.declare_has_failed,
     "roles.role": _accept_start_method,
     "roles.wiring.notifications": _set_notification_clocks,
+    "roles.wiring.sharding": serving.adapt_sharding_wiring,
     "routing.forwarding": _add_send_batch,
     "routing.pending_batch": _add_batch_replies,
     "storage_tier.write_behind.backfill": _default_backfill_progress,

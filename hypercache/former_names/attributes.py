@@ -76,6 +76,7 @@ ATTRIBUTES: Final = {
         "ControlState": {"shown": "format_nodes"},
         "Member": {"is_level": "is_in_sync", "level_boot": "synced_boot", "lives": "is_alive", "said_vnodes": "configured_vnodes"},
     },
+    "core.contracts": {"WaitServiceLike": {"known": "count_if_known"}},
     "former_helpers": {"ForwardedBatch": {"answered": "deliver", "pieces": "tasks", "places": "indexes"}},
     "net.layers.costs": {"CostTable": {"base_stranger": "base_non_member", "stranger": "non_member"}},
     "net.layers.pipeline": {"LayerPipeline": {"is_there": "has_layers"}},
@@ -273,6 +274,7 @@ ATTRIBUTES: Final = {
         "Repair": {"deletions_seen_until": "_deletions.seen_until", "heard_until": "_deletions.seen_until", "mended": "repaired"}
     },
     "replication.tracking": {"TrackingSink": {"lapsed": "invalidated", "turned": "on_iteration_end"}},
+    "replication.write_history": {"WriteHistory": {"always": "guaranteed_replicas", "most": "max_replicas"}},
     "resp.acl.account": {"Account": {"rights": "permissions"}},
     "resp.acl.catalogue": {"Catalogue": {"fault_of": "rule_error"}},
     "resp.acl.log": {"DenialLog": {"shown": "format"}},
@@ -290,6 +292,7 @@ ATTRIBUTES: Final = {
         "User": {"shown": "format"},
     },
     "resp.acl.users": {"Users": {"guest": "remote_account", "introduce": "login_by_certificate", "keeper": "committer"}},
+    "resp.client_writes": {"ClientWrites": {"cover": "reset_counts", "has_new": "is_pipelined", "left": "other_stores"}},
     "resp.commands.streams.entries": {"Trim": {"lowest": "min_id", "most": "max_length"}},
     "resp.commands.types.geohash": {"Cell": {"beside": "neighbor"}},
     "resp.context": {
@@ -386,6 +389,8 @@ ATTRIBUTES: Final = {
     "resp.stats.slowlog_monitor": {"CommandMonitor": {"sees_all": "observes_all", "tells_latencies": "reports_latencies"}},
     "resp.table": {"Command": {"takes_time": "may_be_slow"}, "CommandTable": {"told": "reply_cache"}},
     "resp.topology": {"StandaloneTopology": {"shown": "reply_cache"}},
+    "resp.wait.progress": {"ReplicationProgress": {"always": "guaranteed_replicas", "most": "max_replicas"}},
+    "resp.wait.service": {"WaitService": {"check_durable": "prepare", "known": "count_if_known"}},
     "ring.table": {"SlotTable": {"places": "list_index"}},
     "ring.view": {
         "View": {"alike": "common_targets", "comes_to_own": "slots_to_own", "everyone": "other_nodes", "held_by": "slots_of"}

@@ -237,7 +237,11 @@ RENAMED: Final = {
     "resp.commands": {"key_positions": "resp.commands.server.command:_checked_key_positions"},
     "resp.commands.cluster.cluster": {"wait": "resp.commands.cluster.wait:wait"},
     "resp.commands.cluster.shard_queries": {"meant": "stores_to_flush"},
-    "resp.commands.cluster.wait": {"Written": "ReplicationProgress"},
+    "resp.commands.cluster.wait": {
+        "ReplicationProgress": "resp.wait.progress:ReplicationProgress",
+        "WaitService": "resp.wait.service:WaitService",
+        "Written": "resp.wait.progress:ReplicationProgress",
+    },
     "resp.commands.keys.keys": {
         "check_flush": "resp.commands.keys.keyspace:check_flush",
         "dbsize": "resp.commands.keys.keyspace:dbsize",

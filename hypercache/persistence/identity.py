@@ -15,6 +15,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.persistence.clone_lock import lock_clone_token
 from hypercache.persistence.directory_probe import owner_of
 from hypercache.releases import FEATURE_LEVEL, describe_level
+from hypercache.serving import reasons
 
 if TYPE_CHECKING:
     import random
@@ -28,8 +29,8 @@ _COPY_SUFFIX: Final = ".copy"
 
 _LOCK_NAME: Final = "lock"
 _UINT64_MAX: Final = (1 << 64) - 1
-REPLACED: Final = "another process is running with this node id: writes here would not be replicated"
-FORKED: Final = "this node founded a second cluster with the id of an existing one"
+REPLACED: Final = reasons.DUPLICATE.text
+FORKED: Final = reasons.FORKED.text
 _HIGH_BOOT: Final = 1_000_000
 """Boot number suggested for a rebuilt identity. It must exceed that of every earlier start."""
 

@@ -5,19 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.replication.write_history import WriteHistory
+from hypercache.resp.client_writes import NO_POSITION
 from hypercache.wire import NodeType
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Hashable, Sequence
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.ring_view import RingView
-    from hypercache.resp.commands.cluster.wait import Confirm
+    from hypercache.resp.wait.progress import Confirm
     from hypercache.ring import View
 
 
 class ProxyWriteHistory(WriteHistory):
-    """Implements `hypercache.resp.commands.cluster.wait.ReplicationProgress`. ``wall`` returns Unix seconds.
+    """Implements `hypercache.resp.wait.progress.ReplicationProgress`. ``wall`` returns Unix seconds.
 
     A node sends each new cluster state on the link that carries its responses. So the proxy knows that a node was replaced before
     it gets a count from it that no longer includes the discarded writes.
@@ -28,32 +29,38 @@ class ProxyWriteHistory(WriteHistory):
     ) -> None:
         super().__init__(ring, replicas_of, voters)
         self._wall = wall
-        self._lost_at: dict[int, int] = {}
         self._boots: dict[int, int] = {}
         ring.changed.subscribe(self._on_ring)
 
-    @property
-    def lost_ms(self) -> int:
-        """When a member was last lost, along with any data that only it had; 0 for never."""
-        return max(self._lost_at.values(), default=0)
+    def position(self) -> int:
+        """Return no position, because no write runs on a proxy."""
+        return NO_POSITION
 
-    def lost_at(self, node_id: int) -> int:
-        """Return `lost_ms` for one member."""
-        return self._lost_at.get(node_id, 0)
+    def has_received(self, store: Any, node_id: int, position: int) -> bool:
+        """Return False, because a proxy is no replica."""
+        return False
 
     def is_fenced(self, store: Any) -> bool:
         """Return True if no node is known to serve the store."""
         return not self._ring.view.live
 
-    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None], confirm: Confirm | None = None) -> None:
+    def count(
+        self,
+        store: Any,
+        wanted: int,
+        seconds: float,
+        done: Callable[[int], None],
+        confirm: Confirm | None = None,
+        token: Hashable = None,
+    ) -> None:
         """Report the highest possible count, because no write runs on a proxy."""
-        done(self.most(store))
+        done(self.max_replicas(store))
 
     def link_up(self, link: PeerLink) -> None:
         """Notice the restart of a node that holds keys. The ring reports it only later."""
         if link.greeting is not None and link.greeting.node_type == NodeType.CACHE:
             if self._boots.get(link.node_id, link.boot) != link.boot:
-                self._lost_at[link.node_id] = int(self._wall() * 1000)
+                self.member_lost(link.node_id, self._ring.view, int(self._wall() * 1000))
             self._boots[link.node_id] = link.boot
 
     def _on_ring(self, old: View, new: View) -> None:
@@ -62,7 +69,7 @@ class ProxyWriteHistory(WriteHistory):
         # In the versions that this proxy has missed, a node may have failed and returned.
         has_gap = 0 < old.version < new.version - 1
         for node_id in holders.union(old.other_nodes()) if has_gap else holders.intersection(old.live - new.live):
-            self._lost_at[node_id] = now_ms
+            self.member_lost(node_id, old, now_ms)
         for node_id in set(old.other_nodes()) - holders:
             self._boots.pop(node_id, None)
         self.ring_changed(old, new, now_ms)

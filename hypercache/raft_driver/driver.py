@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.raft_driver.contracts import Journal, StateMachine, Storage, Transport
+    from hypercache.serving import Verdict
     from hypercache.wire.schema import Message
 
 _log = Logger()
@@ -141,14 +142,15 @@ class Consensus:
 
     # Public interface
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose data, forwarding it to the leader if necessary. It is retried, and applied at most once.
 
         The Deferred fires with the state machine's result when this node has applied the entry. It fails with BusyError or
         NotLeaderError if the proposal was certainly not applied, and with OutcomeUnknownError if it may have been.
+        ``admit`` is as in `Proposals.propose`.
         """
         self._catch_up()
-        answer = self._proposals.propose(data)
+        answer = self._proposals.propose(data, admit)
         self.schedule_turn()
         return answer
 

@@ -13,13 +13,15 @@ from hypercache.errors import BusyError, HyperCacheError, MalformedMessageError,
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import RAFT_ANSWERS_MAX_COUNT
 from hypercache.net.peers.sender_check import check_sender
-from hypercache.wire import ErrorCode, Message
+from hypercache.raft.reads import NOT_LEADER
+from hypercache.wire import ErrorCode, Message, Status
 from hypercache.wire.messages import (
     AppendEntries,
     GenericError,
     InstallSnapshot,
     PreVoteRequest,
     Propose,
+    ProposeResponse,
     ReadIndex,
     TimeoutNow,
     VoteRequest,
@@ -172,15 +174,18 @@ class RaftHandler(RaftFastPath):
         self._sender = SENDERS[request]
         self._links = links
 
-    def handle(self, context: PeerContext, message: Any) -> Deferred[Message] | GenericError | None:
+    def handle(self, context: PeerContext, message: Any) -> Deferred[Message] | Message | None:
         """Return the core's response, usually as a Deferred."""
         return self.take(context.link, message, None)
 
-    def take(self, link: PeerLink, message: Any, promise: Any) -> Deferred[Message] | GenericError | None:
+    def take(self, link: PeerLink, message: Any, promise: Any) -> Deferred[Message] | Message | None:
         """Handle a request. The compiled core calls this directly with its own promise (`hypercache/core/peers/raft.pxi`)."""
         refusal = check_sender(link, getattr(message, self._sender)) if self._sender else None
         if refusal is not None:
             return refusal
+        if link.is_late and isinstance(message, Propose):
+            # As from a node that does not lead: the proposer sends it again, unless it has given it up.
+            return ProposeResponse(Status.ERROR, NOT_LEADER, message.client_id, message.sequence, 0, 0, 0)
         try:
             return self._links.receive(link, message, promise)
         except BusyError as error:

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, fail
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, TransferringError
 from hypercache.limits import RAFT_PROPOSALS_MAX_BYTES, RAFT_PROPOSALS_MAX_COUNT
 from hypercache.raft.sessions import sequence_of
+from hypercache.serving import Verdict
 from hypercache.wire.codes import Status
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ class _Proposal(msgspec.Struct):
     data: bytes
     answer: Deferred[bytes]
     deadline: int  # tick at which it times out
+    admit: Callable[[], Verdict] | None = None
     resend: int = 0  # tick at which it is resent
     copies: int = 0  # copies sent and not refused; if nonzero, it may be in a log
 
@@ -48,17 +50,17 @@ class Proposals:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose data. Returns a Deferred of the state machine's answer, fired once this node has applied it.
 
         It fails with BusyError or NotLeaderError if the proposal was certainly not applied, and with OutcomeUnknownError if it may
-        have been.
+        have been. ``admit`` decides before each attempt whether the proposal is sent, held or given up.
         """
         if len(self._pending) >= RAFT_PROPOSALS_MAX_COUNT or (self._pending and self._bytes + len(data) > RAFT_PROPOSALS_MAX_BYTES):
             return fail(BusyError("too many proposals of this node are pending"))
         sequence = sequence_of(self._boot, self._counter)
         self._counter += 1
-        proposal = _Proposal(sequence, data, Deferred(), self._ticks + self._timeout)
+        proposal = _Proposal(sequence, data, Deferred(), self._ticks + self._timeout, admit)
         self._pending[sequence] = proposal
         self._bytes += len(data)
         try:
@@ -128,6 +130,12 @@ class Proposals:
 
     def _send(self, proposal: _Proposal) -> None:
         raft = self._raft
+        verdict = Verdict.SERVE if proposal.admit is None else proposal.admit()
+        if verdict is not Verdict.SERVE:
+            proposal.resend = self._ticks + 1
+            if verdict is Verdict.REFUSE:
+                proposal.deadline = self._ticks
+            return
         proposal.resend = self._ticks + self._resend
         data = self._prepare(proposal.data) if raft.leader == raft.node_id else proposal.data
         lowest = next(iter(self._pending))

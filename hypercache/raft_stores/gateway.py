@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, MalformedMessageError, NotLeaderError, OutcomeUnknownError
 from hypercache.limits import (
@@ -24,6 +25,7 @@ from hypercache.limits import (
 from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
+from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.raft_stores.read_sets import log_mark, written_by
 from hypercache.raft_stores.reservations import Reservation, Reservations
 from hypercache.values import BLOB
@@ -34,10 +36,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
-    from twisted.python.failure import Failure
 
     from hypercache.raft_stores.stores import RaftStores
     from hypercache.resp.table import Command
+    from hypercache.serving import Verdict
 
 _log = Logger()
 
@@ -68,8 +70,8 @@ _FIRST_WRITES: Final = frozenset(
 class Log(Protocol):
     """The part of `hypercache.raft_driver.driver.Consensus` that the gateway uses."""
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry. The Deferred fires with its result."""
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
+        """Propose an entry. The Deferred fires with its result. ``admit`` decides before each attempt whether it is made."""
 
     def read(self) -> Deferred[None]:
         """Fire when the applied state is safe for a linearizable read."""
@@ -87,6 +89,8 @@ class Gateway:
 
     A proposal that writes to a store over its memory limit includes a matching eviction. Only one eviction per store is in flight,
     because a second could not know the remaining excess.
+
+    ``decide`` is `hypercache.serving.Serving.decide_interrupted`. ``wall`` returns Unix seconds; by default reads expire no key.
     """
 
     def __init__(
@@ -97,12 +101,17 @@ class Gateway:
         *,
         unsupported: Callable[[], Mapping[str, str]] = dict,
         write_refusal: Callable[[], str] = str,
+        decide: Callable[[float], Verdict] | None = None,
+        wall: Callable[[], float] = float,
     ) -> None:
         self._log = log
         # Returns the error reply for each feature that some member lacks: a member that cannot apply a write would diverge.
         self.unsupported = unsupported
         self.write_refusal = write_refusal  # returns the error for all writes; empty if writes are accepted
         self._clock = clock
+        self._decide = decide
+        self._queued_at = 0.0  # when the first of the queued writes arrived
+        self._read_barrier = ReadBarrier(log, clock, lambda now_ms: stores.due(now_ms) and not self.write_refusal(), wall)
         self._call: Any = None
         self._units: list[bytes] = []
         self._writers: list[_Writer] = []
@@ -141,6 +150,8 @@ class Gateway:
         unit = encode_unit(store, resp, requests)
         if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
             self._propose()
+        if not self._units:
+            self._queued_at = self._clock.seconds()
         self._units.append(unit)
         self._queued_batches += runs
         self._writers.append((len(requests), done))
@@ -155,6 +166,15 @@ class Gateway:
         if self._call is None:
             self._call = self._clock.callLater(0, self._flush)
 
+    def is_busy(self) -> bool:
+        """Return whether commands are waiting for the log."""
+        return bool(self._units or self._in_flight or self._readers) or self._read_barrier.is_busy
+
+    def recheck_reads(self) -> None:
+        """Fail the reads that have waited since before this node was cut off, so that a proxy can send them to another node."""
+        if self._decide is not None:
+            self._read_barrier.abandon(self._decide, Failure(NotLeaderError(0)))
+
     def log_mark(self, expires_ms: int) -> bytes | None:
         """Return the log mark of a value as it is now; None if some member could not check it as the leader."""
         return None if "READ_SETS" in self.unsupported() else log_mark(self._stores.applied_index, expires_ms)
@@ -168,7 +188,7 @@ class Gateway:
                 self._gather_timer = self._clock.callLater(RAFT_GATHER_SECONDS, self._end_gathering)
         if self._readers:
             readers, self._readers = self._readers, []
-            self._log.read().addCallbacks(_allow_reads, _refuse_reads, callbackArgs=(readers,), errbackArgs=(readers,))
+            self._read_barrier.wait(partial(_end_reads, readers))
         self._log.turn()
 
     @property
@@ -195,7 +215,11 @@ class Gateway:
         if "NEWER_COMMANDS" not in self.unsupported():
             units.insert(0, _CURRENT_RULES)
             writers.insert(0, _RULES_WRITER)
-        self._log.propose(batch_entry(units)).addBoth(self._on_result, runs, evicted, writers)
+        entry = batch_entry(units)
+        result = (
+            self._log.propose(entry) if self._decide is None else self._log.propose(entry, partial(self._decide, self._queued_at))
+        )
+        result.addBoth(self._on_result, runs, evicted, writers)
 
     def _evictions(self, counts: Mapping[int, int]) -> dict[int, bytes]:
         """Return, by store, the eviction unit to apply before this many commands."""
@@ -281,12 +305,8 @@ def _deliver_replies(result: bytes, writers: list[_Writer]) -> None:
             _log.failure("cannot reply to a client")
 
 
-def _allow_reads(_: None, readers: list[Callable[[str | None], None]]) -> None:
-    _notify_all(None, readers)
-
-
-def _refuse_reads(failure: Failure, readers: list[Callable[[str | None], None]]) -> None:
-    _notify_all(refusal_line(failure, NO_LEADER), readers)
+def _end_reads(readers: list[Callable[[str | None], None]], failure: Failure | None) -> None:
+    _notify_all(None if failure is None else refusal_line(failure, NO_LEADER), readers)
 
 
 def refusal_line(failure: Failure, otherwise: str) -> str:

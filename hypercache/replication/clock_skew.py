@@ -13,6 +13,7 @@ from twisted.logger import Logger
 
 from hypercache.changes.stamps import make_stamp, milliseconds_of
 from hypercache.levels import ASYNC
+from hypercache.serving.reasons import CLOCK_AHEAD
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,9 +24,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _HLC_BITS: Final = 16
-_AHEAD: Final = (
-    "CLOCKAHEAD the clock of this node is {seconds} seconds ahead of most others, which would reject its writes; correct the clock"
-)
 
 
 class ClockSkewMonitor:
@@ -46,7 +44,7 @@ class ClockSkewMonitor:
         self._skew_max_ms = skew_max_ms
         # By connected member: how far its clock is ahead of the local monotonic clock, in milliseconds.
         self._offsets: dict[int, int] = {}
-        self._refusal = ""
+        self._was_ahead = False
 
     # Input from members
 
@@ -69,17 +67,21 @@ class ClockSkewMonitor:
 
     # Consequences
 
+    def seconds_ahead(self) -> int:
+        """Return by how many seconds this clock is ahead of most others, if they would refuse its stamps; otherwise 0."""
+        excessive = [ahead for ahead in self._ahead() if ahead > self._skew_max_ms]
+        seconds = max(1, min(excessive) // 1000) if 2 * len(excessive) > len(self._offsets) else 0
+        if seconds and not self._was_ahead:
+            _log.error("refusing writes: {reason}", reason=CLOCK_AHEAD.text.format(seconds))
+        elif self._was_ahead and not seconds:
+            _log.info("the clock is no longer ahead of most other nodes: accepting writes again")
+        self._was_ahead = bool(seconds)
+        return seconds
+
     def refusal(self) -> str:
         """Return the error for local writes, or an empty string if they are allowed."""
-        excessive = [ahead for ahead in self._ahead() if ahead > self._skew_max_ms]
-        before, self._refusal = self._refusal, ""
-        if 2 * len(excessive) > len(self._offsets):
-            self._refusal = _AHEAD.format(seconds=min(excessive) // 1000)
-        if self._refusal and not before:
-            _log.error("refusing writes: {reason}", reason=self._refusal.partition(" ")[2])
-        elif before and not self._refusal:
-            _log.info("the clock is no longer ahead of most other nodes: accepting writes again")
-        return self._refusal
+        seconds = self.seconds_ahead()
+        return f"{CLOCK_AHEAD.code} {CLOCK_AHEAD.text.format(seconds)}" if seconds else ""
 
     def correct(self, *, latest: bool) -> None:
         """Correct the stamps issued while this clock was ahead, if the clock is now known to be right.
@@ -90,6 +92,7 @@ class ClockSkewMonitor:
         Args:
             latest: whether this node's primary slots hold the latest data. After a restart, other nodes may have accepted writes.
         """
+        self._keyspace.peak_ms = max(self._keyspace.peak_ms, self._now_ms())
         limit = make_stamp(self._now_ms() + self._skew_max_ms, 0)
         affected = [store for store in self._keyspace.kept() if store.stamp > limit and _is_corrected(store)]
         if not affected or not (self._keyspace.alone or self._majority_agrees):

@@ -11,6 +11,7 @@ from hypercache.cluster_state.state import Layout
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View, changed_slots
+from hypercache.serving import StoreKind
 from hypercache.slots import SLOTS, slots_in
 
 if TYPE_CHECKING:
@@ -79,6 +80,13 @@ class RingView:
     def primary_of(self, store: str) -> int:
         """Return the primary of an unsharded store, or that of a sharded store's anchor slot; `NO_NODE` if there is none."""
         return self.view.of(store).primaries[self.anchor_of(store)]
+
+    def kind_of(self, store: str) -> StoreKind:
+        """Return by which rules a store of level ``async`` is served."""
+        view = self.committed.of(store)
+        if not (view.unsharded and self.needs_majority):
+            return StoreKind.SHARDED
+        return StoreKind.EXCLUSIVE if view.exclusive else StoreKind.SCRIPTED
 
     def begin_alone(self) -> None:
         """Assign all slots to this node until a state is committed. Used by a node that is about to found a cluster."""

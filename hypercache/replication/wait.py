@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import BULK_WAIT_SECONDS
+from hypercache.limits import BULK_WAIT_SECONDS, WAIT_CAPTURE_SECONDS, WAIT_CAPTURES_MAX_COUNT
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.write_history import WriteHistory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Hashable, Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.replication.sync.anti_entropy import AntiEntropy
-    from hypercache.resp.commands.cluster.wait import Confirm
+    from hypercache.resp.wait.progress import Confirm
     from hypercache.ring import View
 
 _COUNTS_MAX_COUNT: Final = 1024
@@ -30,9 +31,9 @@ class ReplicaAcks(WriteHistory):
     """Tracks the members' acknowledgements for WAIT.
 
     Args:
-        clock: not used; the replicator's clock times the waits.
         voters: returns the voting members of the Raft group.
         is_fenced: returns `is_fenced` for the name of a store.
+        has_received: returns `has_received` for the name of a store, a node and a position.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class ReplicaAcks(WriteHistory):
         clock: IReactorTime,
         voters: Callable[[], Sequence[int]],
         is_fenced: Callable[[str], bool],
+        has_received: Callable[[str, int, int], bool | None] = lambda *_: False,
     ) -> None:
         super().__init__(anti_entropy.replicator.ring, anti_entropy.replicator.replicas_of, voters)
         self._changes = changes
@@ -50,24 +52,37 @@ class ReplicaAcks(WriteHistory):
         self._replicator = anti_entropy.replicator
         self._progress = self._replicator.progress
         self._is_fenced = is_fenced
+        self._has_received = has_received
+        self._clock = clock
+        # By token, oldest first: until when its watches are kept, and those.
+        self._captures: OrderedDict[Hashable, tuple[float, dict[int, AckWatch]]] = OrderedDict()
         # The results of `_min_replicas` in one view.
         self._counted_view: View | None = None
         self._counts: dict[tuple[str, int, frozenset[int]], int] = {}
+        self._replicator.lost.subscribe(self.member_lost)
 
-    @property
-    def lost_ms(self) -> int:
-        """When a member was last lost, along with any data that only it had, in Unix milliseconds; 0 for never."""
-        return self._replicator.lost_ms
+    def position(self) -> int:
+        """Return the position in this node's stream that covers all its changes so far."""
+        position = self._replicator.position
+        return position.last + 1 if self._changes.has_changed() else position.covering
 
-    def lost_at(self, node_id: int) -> int:
-        """Return `lost_ms` for one other member."""
-        return self._replicator.lost_at.get(node_id, 0)
+    def has_received(self, store: Any, node_id: int, position: int) -> bool | None:
+        """Return whether this node has kept another's changes up to a position; None while a failover has yet to decide that."""
+        return None if self._is_fenced(store.name) else self._has_received(store.name, node_id, position)
 
     def is_fenced(self, store: Any) -> bool:
         """Return whether this node must confirm that its ring is current. Replicas discard the writes of a replaced primary."""
         return self._is_fenced(store.name)
 
-    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None], confirm: Confirm | None = None) -> None:
+    def count(
+        self,
+        store: Any,
+        wanted: int,
+        seconds: float,
+        done: Callable[[int], None],
+        confirm: Confirm | None = None,
+        token: Hashable = None,
+    ) -> None:
         """Count the other nodes that have all local writes so far, taking the minimum over this node's slots.
 
         Args:
@@ -76,17 +91,20 @@ class ReplicaAcks(WriteHistory):
             seconds: the timeout. Counting ends earlier if all reachable nodes have the writes.
             done: called once, with a lower bound of the count.
             confirm: gets the nodes that have the writes, and reports which of them count.
+            token: all calls with the same one count the writes before the first. Otherwise a lagging replica would never count.
         """
         if self._replicator.peers and self._changes.script_suspended():
-            resume = partial(self.count, store, wanted, seconds, done, confirm)
+            resume = partial(self.count, store, wanted, seconds, done, confirm, token)
             self._progress.wait(lambda: not self._changes.script_suspended(), resume)
             return
         for peer in self._replicator.peers.values():
             if peer.feed.rejected:
                 peer.feed.resend_rejected(store.name)
                 self._replicator.poke()
+                # The earlier watches do not include these keys.
+                self._captures.clear()
             self._anti_entropy.resync_if_lacking(peer.node_id)
-        watches = self._send_changes()
+        watches = self._send_changes() if token is None else self._capture(token)
         in_sync: frozenset[int] = frozenset()
         count, has_ended = 0, False
 
@@ -101,6 +119,8 @@ class ReplicaAcks(WriteHistory):
             if not has_ended:
                 # The result may have changed before the timeout.
                 is_decided()
+            if token is not None and count >= self.max_replicas(store) and confirm is None:
+                self._captures.pop(token, None)
             if confirm is None:
                 done(count)
                 return
@@ -129,7 +149,20 @@ class ReplicaAcks(WriteHistory):
 
     def _send_changes(self) -> list[AckWatch]:
         self._replicator.request_acks()
-        return [AckWatch(peer) for peer in self._replicator.peers.values()]
+        return [AckWatch(peer, follows_position=True) for peer in self._replicator.peers.values()]
+
+    def _capture(self, token: Hashable) -> list[AckWatch]:
+        """Return the watches of a token. A member that was not known at its first use gets a new one."""
+        captures, now = self._captures, self._clock.seconds()
+        _, earlier = captures.pop(token, (0.0, {}))
+        watches = {}
+        for watch in self._send_changes():
+            kept = earlier.get(watch.peer.node_id)
+            watches[watch.peer.node_id] = kept if kept is not None and kept.peer is watch.peer else watch
+        captures[token] = now + WAIT_CAPTURE_SECONDS, watches
+        while len(captures) > WAIT_CAPTURES_MAX_COUNT or next(iter(captures.values()))[0] < now:
+            captures.popitem(last=False)
+        return list(watches.values())
 
     def _acknowledged(self, store: Any, watches: Sequence[AckWatch]) -> tuple[frozenset[int], bool]:
         """Return the members that have all watched writes to a store, and whether no further member can be expected to."""
@@ -177,11 +210,13 @@ class ReplicaAcks(WriteHistory):
             return 0
         if self._ring.view is not self._counted_view or len(self._counts) >= _COUNTS_MAX_COUNT:
             self._counted_view, self._counts = self._ring.view, {}
-        key = store.name, self._replicas_of(store), in_sync
+        key = store.name, self.copies_of(store), in_sync
         found = self._counts.get(key)
         if found is None:
-            view, most, count = self._ring.view.of(store.name), self.most(store), key[1]
+            view, max_replicas, count = self._ring.view.of(store.name), self.max_replicas(store), key[1]
             lists = [order[:count] for order in view.table.orders if self.own_id in order[:count]]
             counts = (sum(node in in_sync for node in each) for each in lists)
-            found = self._counts[key] = most if in_sync.issuperset(view.other_nodes()) else min(counts, default=most)
+            found = self._counts[key] = (
+                max_replicas if in_sync.issuperset(view.other_nodes()) else min(counts, default=max_replicas)
+            )
         return found

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import QUORUM, RAFT
+from hypercache.limits import WAIT_FAILURES_MAX_COUNT
+from hypercache.resp.client_writes import OTHERS, NodeFailure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -12,50 +15,79 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import Ring
     from hypercache.ring import View
 
+_FORGOTTEN: Final = NodeFailure(OTHERS, (), {})
+
 
 class WriteHistory:
-    """The part of `hypercache.resp.commands.cluster.wait.ReplicationProgress` that nodes and proxies share.
+    """The part of `hypercache.resp.wait.progress.ReplicationProgress` that nodes and proxies share.
 
-    Times are Unix milliseconds.
+    The time of an event is that of the wall clock in Unix milliseconds, raised above all earlier times. So their order holds when
+    the clock steps back.
 
     Args:
         replicas_of: returns a store's replication factor.
         voters: returns the voting members of the Raft group.
+
+    Attributes:
+        now_ms: a time after all events so far, and before all later ones.
+        lost_ms: when another member was last lost, along with any data that only it had; 0 for never.
     """
 
     def __init__(self, ring: Ring, replicas_of: Callable[[Any], int], voters: Callable[[], Sequence[int]]) -> None:
         self.own_id = ring.view.own_id
+        self.now_ms = 1
+        self.lost_ms = 0
+        self.copies_of = replicas_of
         self._ring = ring
-        self._replicas_of = replicas_of
         self._voters = voters
         self._changed_ms = 0
         self._replaced_ms = 0  # when this node was last declared down or not in sync
+        self._failures: deque[tuple[int, NodeFailure]] = deque()
+        self._forgotten_ms = 0  # the time of the last failure that was dropped from `_failures`
         # The primary of each unsharded store, and since when it has been.
         self._primaries: dict[str, tuple[int, int]] = {}
 
-    @property
-    def lost_ms(self) -> int:
-        """When a member was last lost, along with any data that only it had; 0 for never."""
-        raise NotImplementedError
+    # Events
 
-    def lost_at(self, node_id: int) -> int:
-        """Return `lost_ms` for one other member."""
-        raise NotImplementedError
-
-    def has_failed(self, node_id: int, since_ms: int) -> bool:
-        """Return whether a node, which may be this one, was lost or replaced at or after a time."""
-        return (self._replaced_ms if node_id == self.own_id else self.lost_at(node_id)) >= max(1, since_ms)
+    def member_lost(self, node_id: int, view: View, now_ms: int) -> None:
+        """Record that a node, which may be this one, has failed, restarted or stepped down. ``view`` is the one until then."""
+        event_ms = self._next_event(now_ms)
+        if node_id == self.own_id:
+            self._replaced_ms = event_ms
+        else:
+            self.lost_ms = event_ms
+        members = tuple(each.node_id for each in view.table.members)
+        holders = {name: tuple(each.holders(0, each.table.length)) for name, each in view.stores.items() if each.unsharded}
+        self._failures.append((event_ms, NodeFailure(node_id, members, holders)))
+        if len(self._failures) > WAIT_FAILURES_MAX_COUNT:
+            self._forgotten_ms, _ = self._failures.popleft()
 
     def ring_changed(self, old: View, view: View, now_ms: int) -> None:
         """Record the primaries of the unsharded stores, and whether this node was replaced."""
-        self._changed_ms = now_ms
         if view.own_id in old.live - view.live:
-            self._replaced_ms = now_ms
+            self.member_lost(view.own_id, old, now_ms)
+        self._changed_ms = event_ms = self._next_event(now_ms)
         before, self._primaries = self._primaries, {}
         for name, each in view.stores.items():
             if each.unsharded:
                 primary, since_ms = before.get(name, (0, 0))
-                self._primaries[name] = each.primaries[0], since_ms if primary == each.primaries[0] else now_ms
+                self._primaries[name] = each.primaries[0], since_ms if primary == each.primaries[0] else event_ms
+
+    def _next_event(self, wall_ms: int) -> int:
+        event_ms = max(wall_ms, self.now_ms + 1)
+        self.now_ms = event_ms + 1
+        return event_ms
+
+    # Queries
+
+    def failures_since(self, since_ms: int) -> list[NodeFailure]:
+        """Return the failures after a time, oldest first."""
+        forgotten = [_FORGOTTEN] if self._forgotten_ms > since_ms else []
+        return forgotten + [failure for event_ms, failure in self._failures if event_ms > since_ms]
+
+    def is_live(self, node_id: int) -> bool:
+        """Return whether a node is up and in sync."""
+        return node_id in self._ring.committed.live
 
     def has_changed(self, since_ms: int) -> bool:
         """Return whether the ring has changed or a member has restarted since a time."""
@@ -71,12 +103,12 @@ class WriteHistory:
         lost = self.lost_ms > since_ms or self._replaced_ms > since_ms
         return lost and self.sole_writer(store, since_ms) != self.own_id
 
-    def most(self, store: Any) -> int:
+    def max_replicas(self, store: Any) -> int:
         """Return the number of other nodes that hold each key of a store."""
-        return max(0, min(self._replicas_of(store), len(self._ring.view.table.members)) - 1)
+        return max(0, min(self.copies_of(store), len(self._ring.view.table.members)) - 1)
 
-    def always(self, store: Any) -> int | None:
+    def guaranteed_replicas(self, store: Any) -> int | None:
         """Return how many other nodes are guaranteed to have each acknowledged write, or None if they must be counted."""
         if store.log is not None or store.level == RAFT:
             return len(self._voters()) // 2
-        return (self.most(store) + 1) // 2 if store.level == QUORUM else None
+        return (self.max_replicas(store) + 1) // 2 if store.level == QUORUM else None

@@ -1,11 +1,13 @@
-"""Remembers which nodes have run a connection's writes, so that WAIT queries only those."""
+"""Remembers where a connection's writes have run, and what has happened to those nodes since (docs/internals/wait.md)."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable, Mapping
 
 HERE: Final = -1
 """Stands for the node that the client is connected to."""
@@ -13,61 +15,177 @@ HERE: Final = -1
 OTHERS: Final = 0
 """Stands for all other nodes."""
 
+NO_POSITION: Final = 0
+"""The position of writes that are still running, or whose node does not report positions."""
+
+
+class NodeFailure(NamedTuple):
+    """A node has failed, restarted or stepped down."""
+
+    node_id: int  # `OTHERS` if it is no longer known which nodes have
+    members: tuple[int, ...]  # the nodes of the ring until then
+    holders: Mapping[str, tuple[int, ...]]  # the nodes of each unsharded store until then
+
+
+class InterruptedWrites(NamedTuple):
+    """A connection's unconfirmed writes to one store on a node that has failed since."""
+
+    failure: NodeFailure
+    position: int  # the position in that node's stream of changes that covers them
+
+
+class FailureHistory(Protocol):
+    """The failures that a node or proxy has seen (`hypercache.replication.write_history`)."""
+
+    own_id: int
+    now_ms: int  # a time after all events so far, and before all later ones, whatever the wall clock does
+
+    def failures_since(self, since_ms: int) -> Iterable[NodeFailure]:
+        """Return the failures after a time, oldest first."""
+
+    def position(self) -> int:
+        """Return the position in this node's stream that covers all its changes so far."""
+
 
 class ClientWrites:
     """The nodes that may have run a connection's writes, and how far they have replicated them.
 
     A node that is listed in vain only costs a query. A node that is missing would make WAIT confirm a write that it has not seen.
-    Times are Unix milliseconds.
+    ``history`` is None without a cluster.
 
     Attributes:
         copies: by node id, `HERE` or `OTHERS`, the number of replicas that are known to have all writes that ran there.
+        is_pipelined: whether the connection has written since its last WAIT, without waiting for a reply in between.
+        queried_ms: when its next WAIT began, if the compiled core has made a query for it; otherwise 0. In Unix milliseconds.
         store: the name of the store of the last WAIT or WAITAOF; empty before the first.
-        left: by the name of each earlier such store, its `Session.copied_ms` and `Session.synced_ms`.
-        unconfirmed: by store name, the nodes with writes that no WAIT has confirmed, each with a time at or before the first.
-        doubtful: the names of the stores in which a failure may have lost such writes, until the connection writes there again.
-        has_new: whether the connection has written since its last WAIT.
-        queried_ms: when its next WAIT began, if the compiled core has made a query for it; otherwise 0.
+        other_stores: by the name of each earlier such store, its `Session.copied_ms` and `Session.synced_ms`.
+        began_ms: `FailureHistory.now_ms` when the connection was made.
+        unconfirmed: by store name, the nodes with writes that no WAIT has confirmed, each with the position that covers them.
+        is_running_here: whether some of them lack their position only because they were still running on this node.
+        interrupted: by store name, the unconfirmed writes on nodes that have failed.
+        doubtful: the names of the stores for which a WAIT has reported such a failure, until the connection writes there again.
     """
 
-    __slots__ = ("copies", "doubtful", "has_new", "left", "queried_ms", "store", "unconfirmed")
+    __slots__ = (
+        "_followed_ms",
+        "_history",
+        "began_ms",
+        "copies",
+        "doubtful",
+        "interrupted",
+        "is_pipelined",
+        "is_running_here",
+        "other_stores",
+        "queried_ms",
+        "store",
+        "unconfirmed",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, history: FailureHistory | None = None) -> None:
+        self._history = history
+        self.began_ms = self._followed_ms = 0 if history is None else history.now_ms
         self.copies: dict[int, int] = {}
-        self.store = ""
-        self.left: dict[str, tuple[int, int]] = {}
-        self.unconfirmed: dict[str, dict[int, int]] = {}
-        self.doubtful: tuple[str, ...] = ()
-        self.has_new = False
+        self.is_pipelined = self.is_running_here = False
         self.queried_ms = 0
+        self.store = ""
+        self.other_stores: dict[str, tuple[int, int]] = {}
+        self.unconfirmed: dict[str, dict[int, int]] = {}
+        self.interrupted: dict[str, list[InterruptedWrites]] = {}
+        self.doubtful: tuple[str, ...] = ()
+
+    # Writes
 
     def wrote(self, store: str, node: int = HERE, now_ms: int = 0) -> None:
-        """Record a write to a store on a node."""
+        """Record a write that is about to run on a node. ``now_ms`` is not used."""
+        history = self._history
+        if history is not None and history.now_ms != self._followed_ms:
+            self.follow_failures()
         self.copies[node] = 0
-        self.has_new = True
+        self.is_pipelined = True
+        if node == HERE:
+            self.is_running_here = True
+        if self.doubtful:
+            self._end_doubt(store)
+        try:
+            self.unconfirmed[store][node] = NO_POSITION
+        except KeyError:
+            self.unconfirmed[store] = {node: NO_POSITION}
+
+    def wrote_earlier(self, store: str, position: int) -> None:
+        """Record writes that the compiled core has run here. They precede all failures that `follow_failures` has not seen."""
+        self.copies[HERE] = 0
+        self.is_running_here |= not position
+        if self.doubtful:
+            self._end_doubt(store)
+        self.unconfirmed.setdefault(store, {})[HERE] = position
+
+    def ended_at(self, store: str, node: int, position: int) -> None:
+        """Record the position that another node has reported with its replies to writes."""
         nodes = self.unconfirmed.get(store)
-        if nodes is None:
-            self.unconfirmed[store] = {node: now_ms}
-            if store in self.doubtful:
-                self.doubtful = tuple(each for each in self.doubtful if each != store)
-        elif node not in nodes:
-            nodes[node] = now_ms
+        if nodes is not None and node in nodes:
+            nodes[node] = position
+
+    def ended_here(self) -> None:
+        """Record that no write of the connection is running on this node any more."""
+        self.is_running_here = False
+        for nodes in self.unconfirmed.values():
+            if nodes.get(HERE) == NO_POSITION and self._history is not None:
+                nodes[HERE] = self._history.position()
 
     def may_have_written(self, node: int = HERE) -> None:
         """Record a command on a node that was not examined."""
         self.copies[node] = 0
+
+    def _end_doubt(self, store: str) -> None:
+        """Forget the interrupted writes that a WAIT has reported. They have survived, or a new write replaces them."""
+        if store in self.doubtful:
+            self.doubtful = tuple(each for each in self.doubtful if each != store)
+            self.interrupted.pop(store, None)
+
+    # Counts
 
     def counted(self, count: int, queried_ms: int, node: int = HERE) -> None:
         """Record a node's replica count, which the compiled core has queried for the next WAIT."""
         self.copies[node] = count
         self.queried_ms = queried_ms
 
-    def note_failure(self, store: str, has_failed: Callable[[int, int], bool]) -> None:
-        """Make a store doubtful if it has unconfirmed writes on a node that ``has_failed`` since their time."""
-        if any(has_failed(node, first_ms) for node, first_ms in self.unconfirmed.get(store, {}).items()):
-            del self.unconfirmed[store]
+    def reset_counts(self, nodes: Iterable[int]) -> None:
+        """Forget all counts, and list the nodes that may have run the writes of any client."""
+        self.copies = dict.fromkeys(nodes, 0)
+
+    def confirmed(self, store: str) -> None:
+        """Record that a replica has all writes to a store, so that no single failure loses them."""
+        self.unconfirmed.pop(store, None)
+        if self.interrupted:
+            self.interrupted.pop(store, None)
+
+    # Failures
+
+    def follow_failures(self) -> None:
+        """Move the unconfirmed writes on nodes that have failed to `interrupted`, so that later writes there do not hide them."""
+        history = self._history
+        if history is None or history.now_ms == self._followed_ms:
+            return
+        since_ms, self._followed_ms = self._followed_ms, history.now_ms
+        for failure in history.failures_since(since_ms) if self.unconfirmed else ():
+            failed = HERE if failure.node_id == history.own_id else failure.node_id
+            for store, nodes in self.unconfirmed.items():
+                if failed in nodes or (failed == OTHERS and nodes):
+                    interrupted = self.interrupted.setdefault(store, [])
+                    interrupted.append(InterruptedWrites(failure, nodes.pop(failed, NO_POSITION)))
+                    if len(interrupted) > WAIT_INTERRUPTED_MAX_COUNT:
+                        interrupted[:] = [InterruptedWrites(failure, NO_POSITION)]
+
+    def failure_reported(self, store: str) -> None:
+        """Record that WAIT has replied 0 because of a failure. The next one must check the interrupted writes."""
+        self.follow_failures()
+        self.reset_counts((HERE, OTHERS))
+        if store in self.interrupted and store not in self.doubtful:
             self.doubtful += (store,)
 
-    def cover(self, nodes: Iterable[int]) -> None:
-        """Forget everything, and list the nodes that may have run the writes of any client."""
-        self.copies = dict.fromkeys(nodes, 0)
+    def survived(self, store: str) -> None:
+        """Record that the last of a store's interrupted writes have survived."""
+        interrupted = self.interrupted[store]
+        interrupted.pop()
+        if not interrupted:
+            self._end_doubt(store)

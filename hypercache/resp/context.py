@@ -176,6 +176,8 @@ class ServerContext:
         self.halts = bool(admission.pause_until_ms) or self.scheduler.suspended or bool(admission.busy_primaries.errors)
         if self.core is not None:
             self.core.paused = self.halts or self.scheduler.closed or admission.refuses_writes or self.monitor.observes_all
+            self.core.checks_scripts = admission.script_refusal is not None
+            self.core.position = self.cluster.position
             self.core.lacks_features = not self.unsupported.keys() <= _PYTHON_FEATURES
             self.core.slow_ns = self.monitor.slow_ns
             self.core.request_bytes, self.core.reply_bytes = self.monitor.request_bytes, self.monitor.reply_bytes

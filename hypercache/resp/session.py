@@ -90,9 +90,11 @@ class Session:
         self.client_id = client_id
         self.keyspace = keyspace
         self.server = server
-        # `copied_ms` and `synced_ms`: time of the client's last WAIT and WAITAOF on `writes.store`, in Unix milliseconds.
-        self.connected_ms = self.last_ms = self.copied_ms = self.synced_ms = now_ms
-        self.writes = ClientWrites()
+        self.connected_ms = self.last_ms = now_ms
+        copies = server.cluster.copies
+        self.writes = ClientWrites(None if copies is None else copies.written)
+        # The `FailureHistory.now_ms` of the client's last WAIT and WAITAOF on `writes.store`.
+        self.copied_ms = self.synced_ms = self.writes.began_ms
         # `waited_ns`: how long the next commands waited for the Raft log's read barrier.
         self.commands = self.waited_ns = 0
         self.last_command = "NULL"

@@ -109,7 +109,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
     control.is_indexing = server.store_plugins.is_indexing
     maintenance.tick.subscribe(cluster.routing.maintain, server.store_plugins.maintain)
-    drain = Drain(env, data.sharding, control, server.clients, data.persistence)
+    drain = Drain(env, data.sharding, control, server.clients, data.persistence, cluster.consensus.gateway.is_busy)
     services = OrderedServices("node", *_services(env, data, cluster, server, maintenance), drain)
     return NodeParts(data, cluster, server, maintenance, drain, services)
 

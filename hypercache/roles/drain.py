@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.task import deferLater
 
-from hypercache.limits import DRAIN_SECONDS, SCRIPT_STOP_SECONDS
+from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, SCRIPT_STOP_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.script_stop import finish_script
@@ -15,8 +16,11 @@ from hypercache.roles.process.step_down import deliver_bulk, hand_over
 from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.wiring.client_port import close_clients_gracefully
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.serving import Event
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles.environment import Environment, StorePersistence
@@ -35,7 +39,9 @@ class Drain(Service):
         control: ControlPlane,
         clients: ClientFactory,
         persistence: StorePersistence,
+        has_log_requests: Callable[[], bool] = bool,  # whether commands on raft stores are in progress
     ) -> None:
+        self._has_log_requests = has_log_requests
         self.closing: Listeners[[]] = Listeners()  # notified before the client ports close
         self._env = env
         self._clock = env.reactor
@@ -76,8 +82,10 @@ class Drain(Service):
         """
         scheduler, replicator = self._clients.server.scheduler, self._replication.replicator
         self.closing()
+        self._sharding.serving.record(Event.STOPPING, self._clock.seconds())
         await self._env.ports.close("resp", CLUSTER_CLIENTS)
         await close_clients_gracefully(self._clients, self._clock)
+        await self._finish_log_requests()
         # Another node, or a client that has gone, may have started a script.
         scheduler.close()
         await self._finish_script()
@@ -86,6 +94,12 @@ class Drain(Service):
         if not scheduler.abandoned:
             await deliver_bulk(replicator, deadline, self._clock)
         await replicator.flush().addTimeout(DRAIN_SECONDS, self._clock).addErrback(log_shutdown_timeout)
+
+    async def _finish_log_requests(self) -> None:
+        """Wait for the commands on raft stores that proxies have sent before this node began to refuse them."""
+        deadline = self._clock.seconds() + DRAIN_SECONDS
+        while self._has_log_requests() and self._clock.seconds() < deadline:
+            await deferLater(self._clock, DRAIN_POLL_SECONDS)
 
     async def _finish_script(self) -> None:
         timeout = 0.0 if self._persistence.discards_at_stop else SCRIPT_STOP_SECONDS

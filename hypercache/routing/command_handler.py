@@ -9,7 +9,8 @@ from zope.interface import implementer
 
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES, REPLY_DELAY_MS
+from hypercache.levels import RAFT
+from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB, REPLY_DELAY_MS
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
@@ -19,11 +20,13 @@ from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing.cancellation import CancellableCommands
 from hypercache.routing.reply_budget import ReplyBudget
+from hypercache.serving import Request, Serving, StoreKind
 from hypercache.store import store_name
 from hypercache.wire import ErrorCode
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
 from hypercache.wire.messages import Command, CommandReply, GenericError
+from hypercache.wire.positions import POSITION_BYTES, with_position
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,11 +51,19 @@ _TRACKED: Final = int(CommandFlag.TRACKED)
 _TELLS_OWN: Final = int(CommandFlag.TELLS_OWN)
 _KEPT: Final = int(CommandFlag.KEPT)
 _IMPORT_SOURCE: Final = int(CommandFlag.IMPORT_SOURCE)
+_POSITIONS: Final = int(CommandFlag.POSITIONS)
+
+_POSITIONED_MAX_BYTES: Final = 1 * MIB
+"""Larger replies get no position, because that would copy them."""
+_LATE: Final = GenericError(ErrorCode.STALE_RING, 0, "the commands have waited too long, and did not run")
 
 
 @implementer(IMessageHandler)
 class CommandHandler(CommandFastPath):
-    """Runs data commands on behalf of other nodes."""
+    """Runs data commands on behalf of other nodes.
+
+    ``serving`` decides on the commands of raft stores, which a proxy can send to another node. ``timeout`` is that of the senders.
+    """
 
     message_type = Command.TYPE
     requires_auth = True
@@ -65,8 +76,12 @@ class CommandHandler(CommandFastPath):
         clock: IReactorTime,
         wall: Callable[[], float],
         after: Callable[[], None],
+        serving: Serving | None = None,
+        timeout: float = FORWARD_TIMEOUT_SECONDS,
     ) -> None:
         self._server = server
+        self._serving = serving or Serving()
+        self.pause_max_ms = int(timeout * 500)  # how long commands wait for the end of CLIENT PAUSE before they are returned
         cancellable = CancellableCommands(lambda: self._table)
         # Commands that use connection state stay on the client's own node.
         internal = shares.share_with(table.share_queries.values()), nearness.near, referral, master_names, *cancellable.commands
@@ -81,18 +96,27 @@ class CommandHandler(CommandFastPath):
         """Run the commands and respond with their replies."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only a member's clients are served here")
+        if message.flags & _POSITIONS:
+            context.link.reports_positions = True
+        if context.link is not None and context.link.is_late:
+            return _LATE
         store = self._store_named(message.store)
         if store is None:
             # This node may not know yet about a newly created store.
             return GenericError(ErrorCode.STALE_RING, 0, f"no such store: {message.store}")
+        if refusal := self._refusal(store):
+            return GenericError(ErrorCode.NOT_LEADER, 0, refusal)
         if message.flags & _KEPT and context.extension is not None and context.extension.exchange is not None:
             context.link.kept.received(context.extension.exchange, message.commands)
         if self.reply_budget.has(context.link):
             return self._serve(context, message, store)
-        response: Deferred[CommandReply | Deferred[CommandReply]] = Deferred()
+        response: Deferred[Any] = Deferred()
 
         def resume() -> None:
-            maybeDeferred(self._serve, context, message, store).chainDeferred(response)
+            if context.link.is_late or not context.link.usable:
+                response.callback(_LATE)
+            else:
+                maybeDeferred(self._serve, context, message, store).chainDeferred(response)
 
         self.reply_budget.hold(context.link, resume)
         return response
@@ -119,7 +143,13 @@ class CommandHandler(CommandFastPath):
             store = self._store_named(str(name, "utf-8"))
         except UnicodeDecodeError:
             return None
-        return self._acquire_runner(link, store, resp) if store is not None and self.reply_budget.has(link) else None
+        if store is None or self._refusal(store) or not self.reply_budget.has(link):
+            return None
+        return self._acquire_runner(link, store, resp)
+
+    def _refusal(self, store: StoreLike) -> str:
+        """Return why the sender must take a store's commands to another node; empty if it need not."""
+        return self._serving.decide(StoreKind.RAFT, Request.FORWARDED).text if store.level == RAFT else ""
 
     def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
         runner = self._idle.pop() if self._idle else _CommandRunner(self)
@@ -168,6 +198,7 @@ class _CommandRunner:
     """Runs the commands of one message at a time."""
 
     __slots__ = (
+        "_is_paused",
         "_max_response",
         "_parser",
         "_replies",
@@ -188,7 +219,7 @@ class _CommandRunner:
         self._since_ms = 0  # when the commands began, in Unix milliseconds
         self._max_response = 0
         self._waiting: Deferred[Any] | None = None
-        self._serving = False
+        self._serving = self._is_paused = False
 
     @property
     def clean(self) -> bool:
@@ -220,7 +251,7 @@ class _CommandRunner:
 
     def _run_rest(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
         link: Any = self.session.origin_link
-        self._max_response = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES if link is not None else 0
+        self._max_response = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES - POSITION_BYTES if link is not None else 0
         self.engine.note()
         self._since_ms = self.session.last_ms
         if len(replies) <= min(self._max_response, LARGE_REPLY_BYTES) and not self.engine.stalled:
@@ -244,17 +275,30 @@ class _CommandRunner:
             replies = engine.feed(b"", self.handler.now_ms())
             self._collect(replies)
         self._serving = False
-        if engine.stalled and not engine.waiting and not self._is_done:
+        self._is_paused = engine.stalled and not engine.waiting and not self._is_done
+        if self._is_paused:
             self.handler.poll(self._resume)
 
     def _resume(self) -> None:
         if self._serving or self._waiting is None:
+            return
+        if self._is_paused and self._may_be_given_up():
+            # The sender repeats the commands that have no reply, if it still waits for them.
+            waiting, self._waiting = self._waiting, None
+            maybeDeferred(self._finish if self._size else lambda: _LATE).chainDeferred(waiting)
             return
         self._serving = True
         self._run(self.engine.feed(b"", self.handler.now_ms()))
         if self._is_done:
             waiting, self._waiting = self._waiting, None
             maybeDeferred(self._finish).chainDeferred(waiting)
+
+    def _may_be_given_up(self) -> bool:
+        """Return whether commands that wait for the end of a pause or a script must not run any more."""
+        link: Any = self.session.origin_link
+        server = self.session.server
+        is_overdue = bool(server.admission.pause_until_ms) and self.handler.now_ms() - self._since_ms > self.handler.pause_max_ms
+        return is_overdue or (link is not None and link.ended)
 
     @property
     def _is_done(self) -> bool:
@@ -281,7 +325,10 @@ class _CommandRunner:
 
     def _respond(self, reply: CommandReply) -> CommandReply | Deferred[Any]:
         """Release the runner, and return the response or a Deferred for it if the commands must be confirmed."""
-        since_ms = self._since_ms
+        since_ms, copies = self._since_ms, self.session.server.cluster.copies
+        link: Any = self.session.origin_link
+        if copies is not None and link is not None and link.reports_positions and len(reply.replies) <= _POSITIONED_MAX_BYTES:
+            reply = CommandReply(with_position(reply.replies, copies.written.position()))
         self.handler.release_runner(self)
         if self.handler.now_ms() - since_ms <= REPLY_DELAY_MS:
             return reply

@@ -45,6 +45,7 @@ from hypercache.wire import ErrorCode, Extension
 from hypercache.wire import messages as wire
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import TraceLoopError
+from hypercache.wire.positions import split_position
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -202,12 +203,19 @@ class Forwarding:
 
         def on_response(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
+            if isinstance(response, wire.CommandReply):
+                position, replies = split_position(response.replies)
+                response = wire.CommandReply(replies)
+                if writes:
+                    session.writes.ended_at(store, node, position)
             self.handle_response(node, session, tasks, response if cancellable is None else cancellable.answered(response))
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
-        if not all("readonly" in task.entry.flags for task in tasks):
-            session.writes.wrote(session.store.name, node, session.store.now_ms)
+        writes = not all("readonly" in task.entry.flags for task in tasks)
+        if writes:
+            session.writes.wrote(session.store.name, node)
+            flags |= ask_positions(link)
         tracking, store = session.tracking, session.store.name
         own: tuple[bytes, ...] = ()
         if tracking is not None:
@@ -328,6 +336,12 @@ class Forwarding:
         """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
+
+
+def ask_positions(link: PeerLink) -> int:
+    """Return the flags for the next Command on a link. Only one has `CommandFlag.POSITIONS`, as flags bypass the compiled path."""
+    has_asked, link.asks_positions = link.asks_positions, True
+    return 0 if has_asked else CommandFlag.POSITIONS
 
 
 def _leading_replies(data: bytes, count: int) -> list[bytes]:

@@ -75,6 +75,7 @@ class Keyspace:
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
         self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
+        self.peak_ms = 0  # the latest time that the wall clock has shown; later than `now_ms` after it has stepped back
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Callable[[], None] = lambda: None
         self._shares_expiry_events = False

@@ -150,3 +150,5 @@ class CommandFlag(IntFlag):
     """The sender briefly retains the commands, so a ReplicateData to it may refer to a value in them."""
     IMPORT_SOURCE = 1 << 4
     """The commands are an importer's, and see expired keys. Requires feature level 4."""
+    POSITIONS = 1 << 5
+    """From now on, replies on this link may begin with a position (`hypercache.wire.positions`). Earlier releases ignore it."""

@@ -155,14 +155,15 @@ def test_the_switch_waits_for_an_election() -> None:
     assert cluster.ask(2, "MSETNX", "a", 1, "b", 2) == 1
 
 
-def test_a_node_without_a_majority_runs_scripts_on_the_sharded_store_at_once() -> None:
+def test_a_node_without_a_majority_decides_on_the_first_script_at_once() -> None:
     cluster = SimulatedCluster(3)
     cluster.partition([3], [1, 2])
     cluster.run(4.0)
     client = cluster.client(3)
-    client.send(*ONE_KEY)
+    client.send_all(("EVAL", "return redis.call('EXISTS', KEYS[1])", 1, "a"), ONE_KEY)
     cluster.run(0.1)
-    assert client.replies == [1]
+    # The majority may have unsharded the store for the same script.
+    assert [str(each).split()[0] for each in client.replies] == ["0", "READONLY"]
 
 
 @pytest.mark.parametrize(("size", "setting"), [(4, "cluster.sharding=auto"), (3, "cluster.sharding=on")])
@@ -209,7 +210,8 @@ def test_a_store_that_has_only_needed_single_slots_is_served_by_the_last_node(is
     survivor = cluster.primary() if is_primary else cluster.primary() % 3 + 1
     lose_majority(cluster, survivor)
     assert cluster.is_filled(survivor)
-    assert [cluster.ask(survivor, *command) for command in (("SET", "k", "v"), ("GET", "k"), ONE_KEY)] == [b"OK", b"v", 2]
+    assert [cluster.ask(survivor, *command) for command in (("SET", "k", "v"), ("GET", "k"))] == [b"OK", b"v"]
+    assert str(cluster.ask(survivor, *ONE_KEY)).startswith("READONLY")
     assert cluster.serving("db1") == []
 
 
@@ -243,7 +245,7 @@ def test_the_first_script_stops_waiting_for_the_switch_when_the_majority_is_lost
     client.send(*ONE_KEY)
     cluster.wait(lambda: cluster.state.plan and cluster.node(1).control.state.plan, step=0.001)
     lose_majority(cluster, 1)
-    assert client.replies == [1]
+    assert [str(each).split()[0] for each in client.replies] == ["READONLY"]
 
 
 # Several databases

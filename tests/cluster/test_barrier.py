@@ -122,7 +122,7 @@ def test_only_the_new_link_confirms_after_a_link_is_replaced() -> None:
 def test_proposal_ends_when_a_lagging_node_has_read_the_log() -> None:
     link, read = Link(2), Deferred[None]()
     clock = Clock()
-    leading: Any = SimpleNamespace(propose=lambda _: succeed(b"result"), control_index=7, state=SimpleNamespace(version=3))
+    leading: Any = SimpleNamespace(propose=lambda *_: succeed(b"result"), control_index=7, state=SimpleNamespace(version=3))
     lagging: Any = SimpleNamespace(applied=6, read=lambda: read)
     log, follower = ConfirmedLog(leading, clock, 0.5), ConfirmedLog(lagging, clock, 0.5)
     log.barrier.link_up(link)

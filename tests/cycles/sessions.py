@@ -84,7 +84,7 @@ SESSIONS: Final = {
         hypercache.script load 'return 1'; hypercache.script flush; hypercache.script kill script
         hypercache.as u '+@all ~*' 1 K get K; hypercache.batch x x; hypercache.marks K; hypercache.await list K
         hypercache.enqueue list K 1; hypercache.store used s script; hypercache.continuity; hypercache.report; hypercache.copied 0
-        hypercache.durable 0; hypercache.fsync
+        hypercache.durable 0; hypercache.fsync; hypercache.received 1 1; hypercache.copied 0 1 10
     """,
     "JSON": f"""
         json.set J $ {_DOCUMENT}; json.set J $.n 2; json.set J $..n 2 xx; json.set J $.f [1] fpha fp32; json.get J

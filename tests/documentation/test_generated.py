@@ -25,7 +25,7 @@ def test_every_setting_is_explained():
     assert [row for row in rows if row.endswith("|  |")] == []
 
 
-@pytest.mark.parametrize("name", ["metrics.md", "wire-protocol.md"])
+@pytest.mark.parametrize("name", ["reference/metrics.md", "reference/wire-protocol.md"])
 def test_marked_tables_are_current(name):
     tables = tool("marked_tables")
     assert (tables.DOCS / name).read_text() == tables.page(name), "run make pages"

@@ -39,6 +39,8 @@ class Back:
         change: maps a pushed message to the messages that arrive.
     """
 
+    is_late = reports_positions = ended = False
+
     node_id = PROXY_ID
     connected_now = True
     waiting_bytes = 0

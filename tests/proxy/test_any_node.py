@@ -26,6 +26,8 @@ class ScriptedLink:
         responses: responses in order; the last one repeats.
     """
 
+    asks_positions = True
+
     def __init__(self, clock: Any, *responses: Any) -> None:
         self._clock = clock
         self.responses = list(responses)

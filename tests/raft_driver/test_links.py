@@ -33,6 +33,7 @@ class Link:
     """A link to a member."""
 
     extended = True
+    is_late = False
     conn = None
 
     def __init__(self, node_id: int) -> None:

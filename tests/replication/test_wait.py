@@ -51,21 +51,13 @@ def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(cluster: Simul
     assert reply == [2]
 
 
-def test_wait_confirms_the_writes_of_a_dead_node_only_when_they_are_sent_again(cluster: SimulatedCluster) -> None:
+def test_a_repeated_wait_confirms_the_writes_of_a_dead_node_that_have_survived(cluster: SimulatedCluster) -> None:
     client = cluster.client(1)
-    client.send(b"MSET", *[part for key in KEYS for part in (key, b"value")])
+    assert client.ask(b"MSET", *[part for key in KEYS for part in (key, b"value")]) == b"OK"
     cluster.run(1.0)
     cluster.kill(3)
     cluster.run(5.0)
-    for _ in range(2):
-        replies = client.send(b"WAIT", b"1", b"0")
-        cluster.run(1.0)
-    assert replies[:2] == [b"OK", 0]
-    assert str(replies.pop()).startswith("UNKNOWN")
-    client.send(b"MSET", *[part for key in KEYS for part in (key, b"value")])
-    client.send(b"WAIT", b"1", b"0")
-    cluster.run(1.0)
-    assert replies[2:] == [b"OK", 1]
+    assert [client.ask(b"WAIT", b"1", b"0") for _ in range(3)] == [0, 1, 1]
     assert cluster.ask_and_run(1, b"WAIT", b"1", b"0") == 1
 
 

@@ -1,4 +1,4 @@
-"""WAIT asks only the nodes that have run a connection's writes, misses none of them, and is woken by the replicas' acks."""
+"""A pipelined WAIT asks only the nodes that have run its writes. Any WAIT misses none, and is woken by the replicas' acks."""
 
 from __future__ import annotations
 
@@ -41,27 +41,24 @@ def ask_all(cluster, client, *commands):
     return [replies.pop(0) for _ in commands]
 
 
-@pytest.mark.parametrize("pipelined", [False, True])
 @pytest.mark.parametrize("primary", [1, 2])
-def test_a_frozen_node_that_ran_none_of_the_writes_does_not_delay_wait(cluster, primary, pipelined):
-    client, commands = cluster.client(1), [("SET", cluster.key_of(primary), 1), ("WAIT", 1, 500)]
+def test_a_frozen_node_that_ran_none_of_the_writes_does_not_delay_a_pipelined_wait(cluster, primary):
     cluster.pause(3)
-    replies = ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands]
-    assert replies == [b"OK", 1]
+    assert ask_all(cluster, cluster.client(1), ("SET", cluster.key_of(primary), 1), ("WAIT", 1, 500)) == [b"OK", 1]
 
 
-def test_wait_after_a_local_write_sends_no_query(cluster):
+def test_a_pipelined_wait_after_a_local_write_sends_no_query(cluster):
     client, before = cluster.client(1), forwarded(cluster)
-    assert [client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
+    assert ask_all(cluster, client, ("SET", cluster.key_of(1), 1), ("WAIT", 2, 0)) == [b"OK", 2]
     assert forwarded(cluster) == before
 
 
-def test_wait_does_not_ask_a_node_again_that_has_confirmed_enough_copies(cluster):
+def test_a_pipelined_wait_does_not_ask_a_node_again_that_has_confirmed_enough_copies(cluster):
     client = cluster.client(1)
-    assert [client.ask("SET", cluster.key_of(3), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
+    assert ask_all(cluster, client, ("SET", cluster.key_of(3), 1), ("WAIT", 2, 0)) == [b"OK", 2]
     before = forwarded(cluster)
-    assert [client.ask("SET", cluster.key_of(2), 1), client.ask("WAIT", 2, 0)] == [b"OK", 2]
-    assert forwarded(cluster) == before + 2
+    assert ask_all(cluster, client, ("SET", cluster.key_of(1), 1), ("WAIT", 2, 0)) == [b"OK", 2]
+    assert forwarded(cluster) == before
 
 
 @needs_core
@@ -124,6 +121,29 @@ def test_wait_without_a_write_of_its_own_covers_those_of_other_connections(clust
     withhold_from_replicas(cluster, 2)
     assert cluster.ask(3, "SET", cluster.key_of(2), 1) == b"OK"
     assert [client.ask("PING"), client.ask("GET", cluster.key_of(1)), client.ask("WAIT", 1, 100)] == [b"PONG", b"1", 0]
+
+
+@pytest.mark.parametrize("before", [(), ("PING",), ("GET", "key")])
+@pytest.mark.parametrize("primary", [1, 3])
+@pytest.mark.parametrize("kind", WRITES)
+def test_a_wait_that_is_not_pipelined_covers_the_writes_of_other_connections(kind, primary, before):
+    cluster = steady_cluster()
+    client, key = cluster.client(1), cluster.key_of(primary)
+    assert client.ask("RPUSH", b"{%b}list" % key, "job") == 1
+    assert not any(isinstance(each, Exception) for each in ask_all(cluster, client, *WRITES[kind](key)))
+    withhold_from_replicas(cluster, 2)
+    assert cluster.ask(3, "SET", cluster.key_of(2), 1) == b"OK"
+    assert ask_all(cluster, client, *filter(None, [before]), ("WAIT", 1, 300))[-1] == 0
+
+
+def test_a_pooled_wait_at_a_proxy_does_not_count_a_frozen_node(cluster):
+    proxy = cluster.add_proxy()
+    client = cluster.client(proxy)
+    assert client.ask("SET", cluster.key_of(1), 1) == b"OK"
+    cluster.run(0.1)
+    cluster.pause(3)
+    assert cluster.ask(proxy, "SET", cluster.key_of(2), 1) == b"OK"
+    assert client.ask("WAIT", 2, 600) < 2
 
 
 def test_counts_of_one_store_do_not_confirm_a_write_to_another(cluster):

@@ -69,6 +69,7 @@ class Wire:
         # There is no replication here, so nothing needs buffering.
         self.kept = self
         self.conn = None
+        self.asks_positions = True
         self.last_received = float("inf")
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:

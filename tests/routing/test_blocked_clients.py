@@ -26,6 +26,7 @@ class Link:
     """Link stub that delivers key-ready notifications to a node."""
 
     outgoing = departures = SimpleNamespace(writable=True, waiting_bytes=0)
+    is_late = reports_positions = ended = False
 
     def __init__(self, node: Node) -> None:
         self.told = node.server.channels.came

@@ -37,7 +37,7 @@ class Linked(ServedNode):
     def relink(self) -> None:
         self.link, self.wire = linked(self.factory)
         extend(self.link)
-        self.link.member = True
+        self.link.member = self.link.asks_positions = True
         self.node.wires[2] = self.link  # type: ignore[assignment]
 
     def ask(self, *words: Any) -> list[int]:

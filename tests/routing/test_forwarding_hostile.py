@@ -24,7 +24,8 @@ class Link:
 
     def __init__(self, longest: int) -> None:
         self.outgoing = self.departures = self
-        self.writable = self.connected_now = True
+        self.writable = self.connected_now = self.usable = True
+        self.is_late = self.reports_positions = False
         self.waiting_bytes = 0
         self.longest = longest
 

@@ -25,6 +25,7 @@ class Link:
 
     capabilities = Capability.TYPES
     usable = writable = True
+    is_late = reports_positions = ended = False
     waiting_bytes = 0
     greeting = None
 

@@ -81,11 +81,17 @@ class ClusterBarrier:
         self._rounds: dict[_Round, None] = {}
         self._suspects: dict[int, float] = {}  # the time of the last message from each suspected member
         self._checking = False
+        self._is_held: Callable[[], bool] = bool
 
     @property
     def has_peers(self) -> bool:
         """Whether there is any member to wait for."""
-        return bool(self._links)
+        return bool(self._links) or self._is_held()
+
+    def hold_while(self, is_held: Callable[[], bool], changed: Listeners[...]) -> None:
+        """Neither start nor end a round while this member may have lost its links unnoticed. ``changed`` reports when that ends."""
+        self._is_held = is_held
+        changed.subscribe(lambda *_: self._queued and self._clock.callLater(0, self._start_rounds))
 
     def wait(self, done: Callable[[], None], *, index: int = 0, version: int = 0, near_caches: bool = False) -> None:
         """Call ``done`` later, once the live members have handled all messages sent so far.
@@ -132,6 +138,8 @@ class ClusterBarrier:
     # Rounds
 
     def _start_rounds(self) -> None:
+        if not self._queued or self._is_held():
+            return
         queued, self._queued = self._queued, {}
         self.before_round()
         links = {node_id: link for node_id, link in self._links.items() if self._suspects.get(node_id) != link.last_received}
@@ -183,6 +191,9 @@ class ClusterBarrier:
         if round_.pending or round_ not in self._rounds:
             return
         del self._rounds[round_]
+        if self._is_held():
+            self._queued.setdefault(round_.request, []).extend(round_.callbacks)
+            return
         for callback in round_.callbacks:
             try:
                 callback()

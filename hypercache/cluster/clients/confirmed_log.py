@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.control_plane import ControlPlane
+    from hypercache.serving import Verdict
     from hypercache.wire.messages import Barrier
 
 
@@ -24,9 +25,9 @@ class ConfirmedLog:
         self._plane = plane
         self.barrier = ClusterBarrier(clock, heartbeat, self._catch_up)
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose an entry. The Deferred fires with its result once the live nodes and proxies have applied it."""
-        return self._plane.propose(data).addCallback(self._confirm)
+        return self._plane.propose(data, admit).addCallback(self._confirm)
 
     def read(self) -> Deferred[None]:
         """Fire when the applied state is safe for a linearizable read."""

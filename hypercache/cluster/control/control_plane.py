@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.manifest import Manifest
     from hypercache.raft_driver.contracts import Journal
     from hypercache.raft_stores.machine import ClusterMachine
+    from hypercache.serving import Verdict
 
 _log = Logger()
 
@@ -428,9 +429,9 @@ class ControlPlane:
         done.addTimeout(RAFT_RESIGN_SECONDS, self._clock).addErrback(_ignore_timeout)
         return done
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group."""
-        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.propose(data)
+        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.propose(data, admit)
 
     def read(self) -> Deferred[None]:
         """Wait until the applied state is safe for a linearizable read (`Consensus.read`)."""

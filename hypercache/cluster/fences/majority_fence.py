@@ -1,8 +1,8 @@
-"""Keeps the primary of an exclusive store (`RingView`) from serving it without contact to a majority of the voters.
+"""Detects that this node has no contact to a majority of the voters, before the majority replaces it.
 
-The majority replaces a primary about half a second after the silence that the failure detector tolerates. The primary stops at the
-end of that silence, so a queue does not run on both sides of a partition. It resumes after a linearizable read of the Raft log,
-which shows whether it is still the primary. This relies on timing: it is not a lease.
+The majority replaces a primary about half a second after the silence that the failure detector tolerates. This fence reports the
+end of that silence, so a queue does not run on both sides of a partition. The node resumes after a linearizable read of the Raft
+log, which shows whether it is still the primary. This relies on timing: it is not a lease.
 """
 
 from __future__ import annotations
@@ -12,7 +12,10 @@ from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger
 
+from hypercache.cluster_state.sharding import needs_leader
 from hypercache.errors import HyperCacheError
+from hypercache.serving import Event
+from hypercache.serving.reasons import NO_MAJORITY
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.replication.ring_view import RingView
-    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.serving import Serving
 
 _log = Logger()
 
@@ -41,25 +44,24 @@ class Group(Protocol):
 
 
 class MajorityFence:
-    """Holds this node's exclusive stores after ``silence`` seconds without traffic from a majority."""
+    """Sets the reason `NO_MAJORITY` after ``silence`` seconds without traffic from a majority, if some store needs one."""
 
-    def __init__(self, group: Group, ring: RingView, groups: SyncGroups, *, clock: IReactorTime, silence: float) -> None:
+    def __init__(self, group: Group, ring: RingView, serving: Serving, *, clock: IReactorTime, silence: float) -> None:
         self.valid_until = inf  # the clock time after which `check` must be called before commands run
         self._group = group
         self._ring = ring
-        self._groups = groups
+        self._serving = serving
         self._clock = clock
         self._silence = silence
         self._last_contact: dict[int, float] = {}  # by other voter, the time of its last traffic; it outlasts the link
-        self._holding = False
         self._reading: Deferred[None] | None = None
 
     def check(self) -> None:
-        """Hold the stores if the majority is silent, and confirm the view if it is back. Call it several times per second."""
+        """Report that the majority is silent, or confirm the view if it is back. Call it several times per second."""
         until = self._contact_until()
         if self._clock.seconds() > until:
             self.hold()
-        elif not self._holding:
+        elif not self._serving.is_set(NO_MAJORITY):
             self.valid_until = until
         elif until == inf:
             self._release()
@@ -68,15 +70,18 @@ class MajorityFence:
             reading.addCallbacks(self._confirmed, self._failed, (reading,), {}, (reading,), {})
 
     def hold(self) -> None:
-        """Hold the stores until a read of the log that begins after this call has finished."""
+        """Set the reason until a read of the log that begins after this call has finished."""
         self._reading = None
-        if not self._holding and self._is_needed():
-            _log.warn("no contact with a majority of the voters: this node stops serving unsharded stores")
-            self._holding, self.valid_until = True, inf
-            self._groups.hold_unsharded(holding=True)
+        if not self._serving.is_set(NO_MAJORITY) and self._is_needed():
+            _log.warn("no contact with a majority of the voters: this node stops serving what needs one")
+            self.valid_until = inf
+            self._serving.record(Event.MAJORITY_SILENT, self._clock.seconds())
 
     def _is_needed(self) -> bool:
-        return self._ring.needs_majority and any(view.exclusive for view in self._ring.committed.stores.values())
+        ring = self._ring
+        return ring.needs_majority and (
+            any(view.unsharded for view in ring.committed.stores.values()) or needs_leader(self._group.state)
+        )
 
     def _contact_until(self) -> float:
         """Return the time at which the majority will have been silent for too long; infinity if that does not matter."""
@@ -101,5 +106,5 @@ class MajorityFence:
 
     def _release(self) -> None:
         _log.info("contact with a majority of the voters is restored")
-        self._holding, self._reading, self.valid_until = False, None, self._contact_until()
-        self._groups.hold_unsharded(holding=False)
+        self._reading, self.valid_until = None, self._contact_until()
+        self._serving.record(Event.MAJORITY_CONFIRMED, self._clock.seconds())

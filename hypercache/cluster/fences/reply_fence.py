@@ -12,7 +12,6 @@ The order matters. A replica that knows of a failover acknowledges writes but di
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
@@ -29,6 +28,8 @@ from hypercache.limits import (
     STALL_CONFIRM_SECONDS,
     STALL_SECONDS,
 )
+from hypercache.serving import Event
+from hypercache.serving.reasons import CUT_OFF
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from hypercache.cluster.links.busy_connections import BusyConnections
     from hypercache.replication.ring_view import RingView
     from hypercache.resp.session import Session
-    from hypercache.ring import View
 
 _log = Logger()
 _POLL_SECONDS: Final = 0.005
@@ -67,18 +67,14 @@ class ReplyFence:
         self._log = log
         self._ring = ring
         self._stalls = stalls
+        self._serving = stalls.serving
         self._busy = busy
         self._watch_acks = watch_acks
         self._clock = clock
         self._wall = wall
-        # When the last long script ended, when this node was last marked down, and since when it is cut off from the majority.
-        self._script_ended_at = self._replaced_at = -inf
-        self._cut_off_at = inf
         # The replies for the next confirmation: when their commands began, and the callback.
         self._waiting: list[tuple[float, Callable[[bool], None]]] = []
         self._task: Deferred[None] | None = None
-        ring.committed_changed.subscribe(self._committed_changed)
-        ring.changed.subscribe(self._view_changed)
 
     @property
     def is_confirming(self) -> bool:
@@ -88,15 +84,16 @@ class ReplyFence:
     def script_ended(self, seconds: float) -> None:
         """Note the end of a script that was suspended for ``seconds``. Its writes were not replicated meanwhile."""
         if seconds > STALL_SECONDS:
-            self._script_ended_at = self._clock.seconds()
+            self._serving.record(Event.LONG_SCRIPT_ENDED, self._clock.seconds())
 
     def is_in_doubt(self, session: Session, since_ms: int) -> bool:
         """Return whether the replies to commands that began at a time, in Unix milliseconds, must be confirmed."""
         if (session.store.level != ASYNC and session.selected_ms < since_ms) or not self._ring.committed.other_nodes():
             return False
         since = self._clock_time(since_ms)
+        interrupted_at = max(self._stalls.stalled_at, self._serving.last(Event.LONG_SCRIPT_ENDED))
         # A node that was cut off before serves by the rules for partitions.
-        return since <= self._cut_off_at and max(self._stalls.stalled_at, self._script_ended_at) > since + REPLY_DELAY_MS / 1000
+        return since <= self._serving.since(CUT_OFF) and interrupted_at > since + REPLY_DELAY_MS / 1000
 
     def confirm(self, since_ms: int, done: Callable[[bool], None]) -> None:
         """Call ``done`` later, with whether the replies to commands that began at a time may be sent."""
@@ -116,16 +113,6 @@ class ReplyFence:
         now: float = self._clock.seconds()
         return now - (self._wall() - unix_ms / 1000)
 
-    def _committed_changed(self, old: View, new: View) -> None:
-        own = new.own_id
-        was_marked_down = own in old.live | old.syncing and own not in new.live | new.syncing
-        # A node that steps down in order hands its writes over. After a gap in the versions, it may have been down instead.
-        if was_marked_down or (own in old.live - new.live and new.version > old.version + 1):
-            self._replaced_at = self._clock.seconds()
-
-    def _view_changed(self, old: View, new: View) -> None:
-        self._cut_off_at = min(self._cut_off_at, self._clock.seconds()) if self._ring.suspects else inf
-
     async def _confirm_all(self) -> None:
         try:
             # The caller is in the middle of a command.
@@ -138,7 +125,7 @@ class ReplyFence:
                 is_current = await self._read() or not self._ring.needs_majority
                 for since, done in waiting:
                     try:
-                        done(is_current and self._replaced_at < since)
+                        done(is_current and self._serving.last(Event.REPLACED) < since)
                     except Exception:  # noqa: BLE001 - one connection's error must not leave the others without replies
                         _log.failure("sending confirmed replies failed")
         finally:

@@ -1,21 +1,22 @@
-"""Keeps a node that has stalled from serving slots that it may no longer own (consistency.md, rule 6).
+"""Detects stalls, after which a node may no longer own its slots (consistency.md, rule 6).
 
 A node stalls when its process is stopped, its machine is suspended, or one command runs for seconds. Other nodes may take over its
-slots meanwhile. A write that it ran afterwards on its old copy would get the latest stamp and overwrite theirs. So after a stall it
-holds all commands on stores of level ``async`` until a linearizable read of the Raft log shows that its view is current.
+slots meanwhile. A write that it ran afterwards on its old copy would get the latest stamp and overwrite theirs. So after a stall
+its view is unconfirmed until a linearizable read of the Raft log shows that it is current.
 
-Stores of level ``quorum`` and ``raft`` need no fence: they have leases and the read index.
+Stores of level ``quorum`` and ``raft`` are served meanwhile: they have leases and the read index.
 """
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS, STALL_SECONDS
+from hypercache.serving import Event
+from hypercache.serving.reasons import VIEW_UNCONFIRMED
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.fences.majority_fence import MajorityFence
     from hypercache.replication.ring_view import RingView
-    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.ring import View
+    from hypercache.serving import Serving
 
 _log = Logger()
 
@@ -47,34 +49,30 @@ class Log(Protocol):
 
 
 class StallFence:
-    """Detects stalls of this node, and holds its slots until its view is confirmed.
+    """Reports stalls of this node to ``serving``, confirms its view, and reports whether it was replaced.
 
-    A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. It then serves if ``serves_alone``
-    (``on_partition = "serve"``), and refuses otherwise. Unsharded stores are left to ``majority``. ``grace_period`` returns by how
-    many seconds busy members extend that wait.
+    A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. ``grace_period`` returns by how many seconds busy
+    members extend that wait.
     """
 
     def __init__(
         self,
         log: Log,
         ring: RingView,
-        handover: SyncGroups,
+        serving: Serving,
         majority: MajorityFence,
         *,
         clock: IReactorTime,
-        serves_alone: bool,
         grace_period: Callable[[], float] = float,
     ) -> None:
+        self.serving = serving
         self.stalls = 0  # stalls after which the view had to be confirmed
         self._log = log
         self._ring = ring
-        self._handover = handover
         self._majority = majority
         self._clock = clock
-        self._serves_alone = serves_alone
         self._grace_period = grace_period
         self._ticked_at: float = clock.seconds()
-        self._stalled_at = -inf
         # The term at the last check, and at the last one before the stall.
         self._term = self._term_before = 0
         # Numbers the confirmations: a read that began before the latest stall proves nothing.
@@ -82,18 +80,19 @@ class StallFence:
         self._give_up_at = 0.0
         self._reading = False
         self._retry: IDelayedCall | None = None
+        ring.committed_changed.subscribe(self._committed_changed)
 
     @property
     def stalled_at(self) -> float:
         """The clock time at which the last stall ended; the current time if `check` has yet to detect it."""
         now: float = self._clock.seconds()
-        return now if now - self._ticked_at > STALL_SECONDS else self._stalled_at
+        return now if now - self._ticked_at > STALL_SECONDS else self.serving.last(Event.STALLED)
 
     def tick(self) -> None:
         """Note that timers run, and so heartbeats are sent. Call it from a timer, at least twice per `STALL_SECONDS`."""
         self.check()
         self._ticked_at = self._clock.seconds()
-        if not self._handover.holding:
+        if not self.serving.is_set(VIEW_UNCONFIRMED):
             self._majority.check()
 
     def check(self) -> None:
@@ -101,22 +100,22 @@ class StallFence:
         now = self._clock.seconds()
         gap = now - self._ticked_at
         if gap > STALL_SECONDS and self._ring.committed.other_nodes():
-            self._ticked_at = self._stalled_at = now
+            self._ticked_at = now
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
-            self.confirm()
-        elif now > self._majority.valid_until and not self._handover.holding:
+            self.confirm(Event.STALLED)
+        elif now > self._majority.valid_until and not self.serving.is_set(VIEW_UNCONFIRMED):
             self._majority.check()
         self._term = self._log.term
 
-    def confirm(self) -> None:
-        """Hold this node's slots until a read of the log that begins now has finished."""
+    def confirm(self, cause: Event = Event.VIEW_DOUBTED) -> None:
+        """Leave this node's view unconfirmed until a read of the log that begins now has finished."""
         self._round += 1
         self._reading = False
-        if not self._handover.holding:
+        if not self.serving.is_set(VIEW_UNCONFIRMED):
             self._term_before = self._term
         self._give_up_at = self._clock.seconds() + STALL_CONFIRM_SECONDS
-        self._handover.hold()
+        self.serving.record(cause, self._clock.seconds())
         self._schedule(0)
 
     def stop(self) -> None:
@@ -137,10 +136,8 @@ class StallFence:
             return
         if not self._log.leader and self._clock.seconds() >= self._give_up_at + self._grace_period():
             _log.warn("no leader has confirmed the view of this node; it counts as cut off from the majority")
-            if not self._serves_alone:
-                self._ring.refuse(refusing=True)
             self._majority.hold()
-            self._release()
+            self._end(Event.CONFIRMATION_FAILED)
             return
         self._schedule(STALL_CONFIRM_RETRY_SECONDS)
         if not self._reading:
@@ -150,15 +147,22 @@ class StallFence:
     def _confirmed(self, _: None, number: int) -> None:
         self.check()
         if number == self._round:
-            self._release()
+            # Only a node without a leader serves on its own suspicion, and another node that has led all along rules that out.
+            led_by_another = self._log.term == self._term_before and self._log.leader not in (0, self._ring.own_id)
+            self._end(Event.VIEW_CONFIRMED if led_by_another else Event.VIEW_REGAINED)
 
     def _failed(self, failure: Failure, number: int) -> None:
         failure.trap(HyperCacheError)
         if number == self._round:
             self._reading = False
 
-    def _release(self) -> None:
+    def _end(self, outcome: Event) -> None:
         self.stop()
-        # Only a node without a leader serves on its own suspicion, and another node that has led all along rules that out.
-        led_by_another = self._log.term == self._term_before and self._log.leader not in (0, self._ring.own_id)
-        self._handover.release(reclaim=self._serves_alone and not led_by_another)
+        self.serving.record(outcome, self._clock.seconds())
+
+    def _committed_changed(self, old: View, new: View) -> None:
+        own = new.own_id
+        was_marked_down = own in old.live | old.syncing and own not in new.live | new.syncing
+        # A node that steps down in order hands its writes over. After a gap in the versions, it may have been down instead.
+        if was_marked_down or (own in old.live - new.live and new.version > old.version + 1):
+            self.serving.record(Event.REPLACED, self._clock.seconds())

@@ -164,7 +164,8 @@ class BusyConnections:
 
     def received(self, link: PeerLink) -> None:
         """Note that the member at the other end of a link is busy."""
-        link.last_received = self._received_at = self._clock.seconds()
+        self._received_at = self._clock.seconds()
+        link.note_traffic(self._received_at)
         link.postpone_timeouts(self._received_at)
         self.on_busy(link.node_id)
 

@@ -70,6 +70,9 @@ cdef class Engine:
     cdef int last_op
     # The `SharedState.write_marks` of the local commands that the session does not know of yet.
     cdef uint8_t write_marks
+    cdef uint64_t position
+    # Whether `ClientWrites.is_pipelined` must be cleared because new input has begun, and whether that input has had a local write.
+    cdef bint begins_input, input_writes
     cdef public bint returns_chunks
     # Large strings in the replies, as bytes or memoryviews, each with its offset in the reply buffer; or None.
     cdef list large_strings
@@ -148,12 +151,27 @@ cdef class Engine:
         self.report_writes()
 
     cdef inline int report_writes(self) except -1:
-        """Tell the session that commands may have written here."""
-        if self.write_marks & IS_WRITE:
-            self.session.writes.wrote(self.store.name)
+        """Tell the session that commands may have written here. Those that may still be running have no position."""
+        if self.write_marks & (IS_WRITE | HAS_WRITTEN):
+            self.session.writes.wrote_earlier(self.store.name, 0 if self.write_marks & IS_WRITE else self.position)
         elif self.write_marks:
             self.session.writes.may_have_written()
+        self.input_writes = self.input_writes or self.write_marks & IS_WRITE != 0
         self.write_marks = 0
+        return self.report_input()
+
+    cdef inline int report_input(self) except -1:
+        """Tell the session whether a WAIT would be pipelined behind a write."""
+        if self.begins_input or self.input_writes:
+            self.session.writes.is_pipelined = self.input_writes
+            self.begins_input = self.input_writes = False
+        return 0
+
+    cdef inline int end_writes(self) except -1:
+        """Note the position of the local writes so far. None of them may be running."""
+        if self.write_marks & IS_WRITE:
+            self.position, self.input_writes = self.core.position_of(self.table), True
+            self.write_marks = self.write_marks & ~IS_WRITE | HAS_WRITTEN
         return 0
 
     def feed(self, bytes data not None, int64_t now_ms):
@@ -216,6 +234,10 @@ cdef class Engine:
                 self.core.empty_table.now = now_ms
         self.large = False
         self.large_bytes = 0
+        if size and not (self.waits or self.buffered_size):
+            # The client may have waited for the earlier replies.
+            self.end_writes()
+            self.begins_input, self.input_writes = True, False
         if self.arriving is not None:
             used = self.receive_large_arg(data, size)
             if self.arriving is not None:
@@ -240,6 +262,8 @@ cdef class Engine:
             self.append_to_buffer(data, size)
             data, size = self.buffered, self.buffered_size
         used = self.run_all(data, size, out)
+        if not self.waits:
+            self.end_writes()
         if self.sampler is not None:
             self.commands_until_sample()
         if used:
@@ -569,6 +593,10 @@ cdef class Engine:
     cdef inline int refresh_owned_slots(self) except -1:
         """Reload the slots that this node serves."""
         view, waiting = self.ring.view, None if self.handover is None else self.handover.waiting
+        if view is not self.view and self.view is not None:
+            # The writes so far precede the failure that may have changed the view, and the next ones follow it.
+            self.report_writes()
+            self.session.writes.follow_failures()
         if view is not self.view or waiting is not self.waiting or self.store is not self.auto_store:
             refresh_auto_sharding(self)
         self.view, self.waiting, self.primaries = view, waiting, None
@@ -783,6 +811,7 @@ cdef class Engine:
             self.note()
             session.last_command = core.entries[op].name
         elif op == core.wait_op:
+            self.end_writes()
             self.report_writes()
         try:
             reply = function(session, arguments)

@@ -259,7 +259,10 @@ cdef class NodeBatch:
         cdef int found
         cdef bint valid = True, plain
         cdef list left = []
-        cdef int64_t copies = split_copies_reply(self, ptr, &size) if self.replicas else -1
+        position = None
+        if size >= POSITION_BYTES and not ptr[0]:
+            position, end = hc_u64(<const uint8_t*>ptr + 1), POSITION_BYTES
+        cdef int64_t copies = split_copies_reply(self, ptr, end, &size) if self.replicas else -1
         self.forward_queue.busy += 1
         try:
             for forwarded_batch in self.forwarded_batches:
@@ -275,6 +278,8 @@ cdef class NodeBatch:
                     end = next
                     found += 1
                 joined = forwarded_batch.close()
+                if forwarded_batch.may_write and position is not None:
+                    forwarded_batch.pending.engine.session.writes.ended_at(self.store, self.node, position)
                 if valid and plain and found == forwarded_batch.count:
                     if copies >= 0 and forwarded_batch.may_write:
                         report_copies(forwarded_batch, copies)
@@ -745,7 +750,9 @@ cdef inline int count_forwarded(ForwardQueue queue, PendingBatch pending, int in
     pending.engine.last_op = op
     if pending.engine.core.write_marks[op] and not forwarded_batch.may_write:
         forwarded_batch.may_write = True
-        pending.engine.session.writes.wrote(forwarded_batch.bundle.store, forwarded_batch.bundle.node, pending.engine.last_ms)
+        # `wrote` sets `ClientWrites.is_pipelined`.
+        pending.engine.begins_input = False
+        pending.engine.session.writes.wrote(forwarded_batch.bundle.store, forwarded_batch.bundle.node)
     return pending.add(index, op)
 
 

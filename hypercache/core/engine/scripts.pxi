@@ -439,6 +439,7 @@ cdef class ScriptBatch:
                 slot = slot_of(a[3 + i].ptr, a[3 + i].size)
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
                     return False
+        core.send_before_script(caller.last_ms)
         known.used = True
         self.runtime = runtime = known.runtime
         runtime.script, runtime.script_batch, runtime.bound, runtime.slot = script, self, bound, request.slot
@@ -507,7 +508,7 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
         # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
     batch = core.script_batch
-    if batch is None or caller.session.tracking is not None or out.size > caller.replies_max:
+    if batch is None or core.checks_scripts or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
     core.hand_in()
     batch.caller, batch.count, batch.done, batch.must_serve_blocked = caller, count, 0, False

@@ -16,6 +16,8 @@ cdef enum:
     # Bits of `SharedState.write_marks`.
     MAY_WRITE = 1
     IS_WRITE = 2
+    # In `Engine.write_marks` only: there were writes, and `Engine.position` covers them.
+    HAS_WRITTEN = 4
 
 
 cdef class EventLoop
@@ -44,6 +46,8 @@ cdef class SharedState:
         memory: the memory counter of the tables.
         paused: whether every command must go to the Python engine, because of CLIENT PAUSE or an observer such as MONITOR.
         lacks_features: whether some member lacks a feature; Python then runs the commands that may need one.
+        checks_scripts: whether some store may refuse the writes of scripts; Python then runs all scripts.
+        position: the node's `hypercache.changes.position.StreamPosition`; None without replication.
         slow_ns: the slow log threshold in nanoseconds.
         request_bytes, reply_bytes: the sizes from which on a command is reported to the monitor.
         received, sent: bytes transferred on the sockets that the core serves.
@@ -52,7 +56,10 @@ cdef class SharedState:
 
     cdef readonly object server, keyspace
     cdef readonly Memory memory
-    cdef public bint paused, lacks_features
+    cdef public bint paused, lacks_features, checks_scripts
+    cdef public object position
+    # The millisecond in which the changes are no longer sent before each script.
+    cdef int64_t unsent_ms
     # Whether Python has run a command since the event loop last checked.
     cdef bint has_called
     cdef public int64_t slow_ns
@@ -268,6 +275,21 @@ cdef class SharedState:
         """Submit pending batches before a script starts: barriers replicate all changes, even those of a suspended script."""
         if self.forward_queue is not None and (self.forward_queue.barrier_batches or self.forward_queue.replica_counts):
             self.forward_queue.hand_in()
+
+    cdef inline uint64_t position_of(self, Table table) except? 0:
+        """Return the position in this node's stream that covers all changes to a table so far; 0 without replication."""
+        if self.position is None:
+            return 0
+        return <uint64_t>self.position.last + 1 if table.dirty else <uint64_t>self.position.covering
+
+    cdef int send_before_script(self, int64_t now_ms) except -1:
+        """Send the earlier changes to the replicas, because none can be sent while a script runs."""
+        if now_ms != self.unsent_ms and self.position is not None:
+            for store in self.keyspace.stores.values():
+                if store.table.dirty:
+                    self.unsent_ms = 0 if self.server.scheduler.send_changes() else now_ms
+                    break
+        return 0
 
     def allowed_by(self, grants):
         """Return a permission by opcode: 1 if allowed, `IF_PREFIXED` if the keys decide, 0 if Python must check."""

@@ -1,4 +1,4 @@
-# WAIT without leaving the event loop. `hypercache.resp.commands.cluster.wait` decides what the command asks and replies.
+# WAIT without leaving the event loop. `hypercache.resp.wait.service` decides what the command asks and replies.
 #
 # The core only makes the first query early, for many clients at once, and leaves the count in each client's session:
 #
@@ -9,13 +9,14 @@
 #
 # Without a sufficient count, WAIT sends queries of its own. So the count is simply dropped after anything unusual.
 
-from hypercache.errors import CommandError
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 
 cdef int64_t WAIT_RESPONSE_MS = int(WAIT_RESPONSE_SECONDS * 1000)
 
 cdef enum:
     QUERIED_REPLICAS_MAX_COUNT = 255
+    # As in `hypercache.wire.positions`.
+    POSITION_BYTES = 9
 
 
 @cython.final
@@ -112,7 +113,7 @@ cdef bint start_replica_count(Engine engine, Request* request) except -1:
     if not engine.plain or core.paused or engine.router is None:
         return False
     if request.op == core.wait_op:
-        if not engine.write_marks & IS_WRITE or not parse_wait(engine, request, &replicas, &timeout_ms):
+        if not engine.write_marks & (IS_WRITE | HAS_WRITTEN) or not parse_wait(engine, request, &replicas, &timeout_ms):
             return False
     elif not engine.forwarded or request.count != 2 or not to_int64(a[1].ptr, a[1].size, &replicas):
         return False
@@ -121,6 +122,7 @@ cdef bint start_replica_count(Engine engine, Request* request) except -1:
         return False
     core.record_batch_time()
     if request.op == core.wait_op:
+        engine.end_writes()
         engine.report_writes()
         pending = PendingBatch(engine)
         pending.missing, pending.replicas, pending.end_at = 1, <int>replicas, request.begin
@@ -162,11 +164,9 @@ cdef bint reply_to_wait(Engine engine, Request* request, OutputBuffer* out) exce
     cdef int64_t replicas = 0, timeout_ms = 0
     if not parse_wait(engine, request, &replicas, &timeout_ms) or engine.scripted or not engine.session.writes.queried_ms:
         return False
+    engine.end_writes()
     engine.report_writes()
-    try:
-        count = engine.core.server.cluster.copies.known(engine.session, replicas)
-    except CommandError:
-        return False
+    count = engine.core.server.cluster.copies.count_if_known(engine.session, replicas)
     if count is not None:
         add_number(out, c":", count)
     return count is not None
@@ -198,9 +198,9 @@ cdef inline int add_copies_query(NodeBatch batch) except -1:
     return 0
 
 
-cdef int64_t split_copies_reply(NodeBatch batch, const char* replies, size_t* size) noexcept:
+cdef int64_t split_copies_reply(NodeBatch batch, const char* replies, size_t begin, size_t* size) noexcept:
     """Return the replica count that ends a node's replies, or -1 if there is none. Reduce ``size`` to the clients' replies."""
-    cdef size_t begin = 0, end = size[0]
+    cdef size_t end = size[0]
     cdef int64_t count = 0
     for _ in range(batch.count):
         begin = reply_end(replies, begin, end)
@@ -216,4 +216,15 @@ cdef inline int report_copies(ForwardedBatch batch, int64_t count) except -1:
     """Tell a client's session how many replicas have its writes on a node."""
     cdef Engine engine = batch.pending.engine
     engine.session.writes.counted(count, engine.last_ms, batch.bundle.node)
+    return 0
+
+
+cdef inline int add_position(PeerConnection conn, Engine engine) except -1:
+    """Begin the replies to forwarded commands with the position that covers their writes, if the sender has asked for that."""
+    cdef uint8_t* ptr
+    if conn.peer.reports_positions and engine.core.position is not None:
+        ptr = <uint8_t*>reserve(&conn.out, POSITION_BYTES)
+        ptr[0] = 0
+        hc_put64(ptr + 1, engine.core.position_of(engine.table))
+        conn.out.size += POSITION_BYTES
     return 0

@@ -24,6 +24,7 @@ cdef class PendingResponse:
             finish_pending_batch(engine, &out)
             if is_small_response(conn, engine, &out) and conn.peer.usable and not is_delayed(engine.last_ms):
                 conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, self.exchange)
+                add_position(conn, engine)
                 conn.end_with(out.ptr, out.size)
                 conn.send_soon()
                 if conn.executor is None and not engine.closing:

@@ -121,7 +121,11 @@ cdef class PeerConnection(Sender):
 
     cdef bint is_receiving(self) except -1:
         """Record that data was received. Return whether the fast path may handle its frames."""
-        self.now = self.peer.last_received = self.seconds()
+        now = self.seconds()
+        self.now = now
+        if self.now - <double>self.peer.last_received > <double>self.peer.max_gap:
+            self.peer.note_traffic(now)
+        self.peer.last_received = now
         if self.fast_path_enabled and self.peer.member and self.peer.usable and not self.peer.ended:
             return True
         is_receiving = self.link.is_receiving()
@@ -433,7 +437,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     cdef size_t head, slice_size
     cdef bint fits
     # The header is the store name's length, the RESP version and flags.
-    if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2]:
+    if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2] or conn.peer.is_late:
         return False
     head = 3 + ptr[0]
     executor = executor_for(conn, ptr) if head <= frame.size else None
@@ -451,10 +455,11 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         engine.replies_max = slice_size
         if conn.loop is not None:
             conn.loop.check_python_calls(engine.core)
-        fits = engine.large_strings is None and out.size + NUMBERED_BYTES <= conn.max_payload[COMMAND_REPLY]
+        fits = engine.large_strings is None and out.size + NUMBERED_BYTES + POSITION_BYTES <= conn.max_payload[COMMAND_REPLY]
         # Python delays the response until the messages that the commands have published have arrived.
         if fits and not engine.stalled and channels.sent_count == sent_count and not is_delayed(conn.now_ms):
             conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
+            add_position(conn, engine)
             conn.end_with(out.ptr, out.size)
             if out.size > LARGE_REPLIES_BYTES and conn.fast_path_only:
                 conn.send(True)

@@ -25,6 +25,7 @@ from hypercache.limits import (
     SIGNATURE_BYTES,
     TRANSFER_MIN_BYTES,
 )
+from hypercache.listeners import Listeners
 from hypercache.net.addresses import RelayedAddress
 from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers.dispatcher import Dispatcher
@@ -81,6 +82,9 @@ class PeerLink(SendingLink):
         key_id: the id of the key that authenticated the link; empty if keys are not used.
         expires: when the link's credentials expire, in Unix seconds.
         last_received: reactor time of the last read.
+        max_gap, after_gap: the listeners are called before data is handled that follows a silence of more than so many seconds.
+        is_late: whether the requests that arrive may have been given up (`hypercache.cluster.links.late_requests`).
+        asks_positions, reports_positions: whether this side has sent `CommandFlag.POSITIONS`, and whether the peer has.
         unanswered_since: reactor time of the first heartbeat since the last response to one; None if there is none.
         busy_until: reactor time until which requests and incomplete messages do not time out, because one side has been busy.
         layering: the pipeline of frame layers.
@@ -106,6 +110,9 @@ class PeerLink(SendingLink):
         self.key_id = ""
         self.expires = inf
         self.last_received = factory.clock.seconds()
+        self.max_gap = inf
+        self.after_gap: Listeners[[PeerLink]] = Listeners()
+        self.is_late = self.asks_positions = self.reports_positions = False
         self.unanswered_since: float | None = None
         self.busy_until = -inf
         self.ended = False
@@ -373,7 +380,8 @@ class PeerLink(SendingLink):
         if self.ended:
             return
         factory = self.factory
-        self.last_received = self.exchanges.now = factory.clock.seconds()
+        self.exchanges.now = factory.clock.seconds()
+        self.note_traffic(self.exchanges.now)
         if self._first_read:
             self._first_read = False
             if not self.secure and looks_like_tls(data):
@@ -481,11 +489,17 @@ class PeerLink(SendingLink):
         if should_read != self.reading:
             self.reading = should_read
             if should_read:
-                self.last_received = self.factory.clock.seconds()
+                self.note_traffic(self.factory.clock.seconds())
                 self._partial_frame.go_on(self.last_received)
                 self.transport.resumeProducing()
             else:
                 self.transport.pauseProducing()
+
+    def note_traffic(self, now: float) -> None:
+        """Record that the peer was heard at a reactor time."""
+        gap, self.last_received = now - self.last_received, now
+        if gap > self.max_gap:
+            self.after_gap(self)
 
     def silence(self, now: float) -> float:
         """Return the seconds since the peer last sent data or drained a full write buffer; 0 if this side paused reading.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.record_batches import apply_newer_records
 from hypercache.changes.record_codec import DELTA, TOMBSTONE, latest_stamp_in, stamp_in
-from hypercache.changes.stamps import halves, is_too_far_ahead
+from hypercache.changes.stamps import halves, is_too_far_ahead, milliseconds_of
 from hypercache.core import COMPILED
 from hypercache.limits import (
     CLOCK_SKEW_MAX_SECONDS,
@@ -127,7 +127,7 @@ class QuorumReplica:
         limited = bool(keyspace.maxmemory or store.maxmemory)
         ahead = []
         # A command's changes are applied completely or not at all.
-        if is_too_far_ahead(latest_stamp_in(message.records), store.now_ms, _SKEW_MAX_MS):
+        if is_too_far_ahead(latest_stamp_in(message.records), self._latest_ms(), _SKEW_MAX_MS):
             self.skewed += 1
             return QuorumWritten(Status.RETRY_LATER, ())
         if (
@@ -137,7 +137,7 @@ class QuorumReplica:
         ):
             return QuorumWritten(Status.RETRY_LATER, ())
         records = message.records
-        first = 0 if limited else apply_newer_records(store, records, store.now_ms + _SKEW_MAX_MS)
+        first = 0 if limited else apply_newer_records(store, records, self._latest_ms() + _SKEW_MAX_MS)
         for index, record in enumerate(records[first:], first):
             stamp = stamp_in(record)
             if limited and record.kind != TOMBSTONE:
@@ -154,12 +154,17 @@ class QuorumReplica:
     def write_packed(self, node_id: int, message: PackedWrite) -> QuorumWritten:
         """Like `write`, but without decoding the records if they fit in memory and are simply newer than the local ones."""
         store = self._store
-        latest_ms = store.now_ms + _SKEW_MAX_MS
+        latest_ms = self._latest_ms() + _SKEW_MAX_MS
         is_fast_path = 0 <= message.latest_ms() < latest_ms and self._keyspace.fits_without_eviction(store, 2 * len(message.data))
         if is_fast_path and _compiled.apply_records(store, message.slot_records(), latest_ms, None, True) < 0:
             return WRITTEN
         # Records that are applied already have no further effect.
         return self.write(node_id, message.unpacked())
+
+    def _latest_ms(self) -> int:
+        """Return the time against which stamps are checked. They never go back, even if all clocks do (consistency.md, rule 7)."""
+        latest_ms: int = max(self._store.now_ms, self._keyspace.peak_ms, milliseconds_of(self._store.stamp))
+        return latest_ms
 
     def _has_slack(self) -> bool:
         """Return True if memory use is within the slack, which makes a primary refuse writes before replicas stall them."""

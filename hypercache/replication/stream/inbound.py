@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
-from hypercache.limits import UNIT_BACKLOG_MAX_BYTES
+from hypercache.limits import UNIT_BACKLOG_MAX_BYTES, WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -55,8 +55,10 @@ class InboundStream:
     """
 
     __slots__ = (
+        "_earlier",
         "_entries",
         "_entries_bytes",
+        "_first",
         "_last_part",
         "_parts",
         "_records_request",
@@ -80,6 +82,9 @@ class InboundStream:
         self._parts: dict[int, Part] = {}
         self._entries: deque[tuple[int, str, bytes, bool]] = deque()
         self._last_part = self._entries_bytes = self._since = self._settled = 0
+        # The changes from this position to `position` have all arrived; 0 for none. The same for earlier ranges.
+        self._first = 0
+        self._earlier: deque[range] = deque(maxlen=WAIT_INTERRUPTED_MAX_COUNT)
 
     @property
     def fast_position(self) -> int:
@@ -118,12 +123,15 @@ class InboundStream:
 
     def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part], number: int = sys.maxsize) -> None:
         """Record that the unit with a request number was applied. By default, it is the latest request."""
+        # The first unit after a failover no longer has the writes that it has discarded.
+        first = head.position + (not self._first and boot == self.boot and bool(self.position))
         if boot != self.boot or self.torn:
             # The backlog lacks the changes that arrived outside a unit.
             self.pop_backlog()
             self._since = head.position - 1
             if boot != self.boot:
                 self.boot, self._settled = boot, 0
+        self._first = self._first or first
         for message, _ in parts:
             is_batch = message.operation == _RECORDS
             data = message.value if is_batch else message.key
@@ -159,8 +167,20 @@ class InboundStream:
     def pop_backlog(self) -> Backlog:
         """Remove and return the backlog. The next unit must stand alone."""
         backlog = Backlog(self._since, self._settled, self._entries)
+        if self._first:
+            self._earlier.append(range(self._first, self.position + 1))
+            self._first = 0
         self._entries, self._entries_bytes, self._since, self.expected = deque(), 0, self.position, 0
         return backlog
+
+    def has_received(self, position: int) -> bool:
+        """Return whether the changes that a position covers have arrived in a unit."""
+        return 0 < self._first <= position <= self.position or any(position in each for each in self._earlier)
+
+    def forget_received(self) -> None:
+        """Make `has_received` false for all changes so far, because this node is not in sync and may discard them."""
+        self._earlier.clear()
+        self._first = self._first and self.position + 1
 
 
 class InboundStreams:

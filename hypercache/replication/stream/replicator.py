@@ -13,18 +13,26 @@ from zope.interface import implementer
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change, KeyBatch
+from hypercache.changes.position import StreamPosition
 from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.core import COMPILED
 from hypercache.interfaces import IReplicator
 from hypercache.levels import QUORUM
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
+from hypercache.limits import (
+    CLOCK_SKEW_MAX_SECONDS,
+    REPLICAS_COUNT,
+    REPLICATION_RETRY_MAX_MS,
+    SCRIPT_SENDS_BURST_COUNT,
+    SCRIPT_SENDS_PER_SECOND,
+)
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
+from hypercache.token_bucket import TokenBucket
 from hypercache.waiters import Waiters
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.extension import TraceLoopError
@@ -106,6 +114,8 @@ class RingReplicator(Sink):
         progress: waits for conditions on the feeds, and for the end of a suspended script.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
         lost_at: the same by member.
+        lost: called with such a member's id, the view until then, and that time.
+        position: how far this node's stream of units has come.
     """
 
     def __init__(
@@ -142,13 +152,15 @@ class RingReplicator(Sink):
         self._is_in_sync = False  # as of the last ring change
         self.lost_ms = 0
         self.lost_at: dict[int, int] = {}
+        self.lost: Listeners[[int, View, int]] = Listeners()
         self.remote_eviction = RemoteEviction(keyspace, ring, self.replicas_of)
         ring.changed.subscribe(self._ring_changed)
         self.traced = TracedKeys() if tracer is None else tracer.changed
         # This iteration's changes, until they are sent or queued.
         self._collected: list[_Collected] = []
         # Positions start at the time, so that those of two boots differ.
-        self._position = self._now_ms() * _POSITIONS_PER_MS
+        self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
+        self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
         self._plans: dict[Store, Any] = {}
         self._sender: Any = None
@@ -221,7 +233,7 @@ class RingReplicator(Sink):
             self._observe_clock(link, greeting.clock)
         same = peer.boot == link.boot
         if peer.boot and not same:
-            self.lost_ms = self.lost_at[link.node_id] = self._now_ms()
+            self._note_lost(link.node_id, self.ring.view)
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
@@ -321,10 +333,7 @@ class RingReplicator(Sink):
 
     def request_acks(self) -> None:
         """Send or queue all changes so far, and ask the members to acknowledge them at once. No command may be in progress."""
-        for store in self._keyspace.stores.values() if self._sender is not None else ():
-            table: Any = store.table
-            if store.dirty and type(table) is _compiled.Table:
-                self._sender.send_journal(table, True)
+        self._send_journals(requests_acks=True)
         if self._collected or self.changes.has_changed():
             self.changes.drain()
             self.changes.schedule_dispatch()
@@ -333,6 +342,27 @@ class RingReplicator(Sink):
         planned: Container[int] = next(iter(self._plans.values())).senders if self._plans else ()
         for peer in self._peers.values():
             peer.request_acks(is_planned=peer.node_id in planned)
+
+    def send_before_script(self) -> bool:
+        """Send all changes so far, because none can be sent while a script runs. Return False if scripts start too often."""
+        if not (self._peers and (self._collected or self.changes.has_changed())):
+            return bool(self._peers)
+        self._script_sends.refill(self._clock.seconds())
+        if not self._script_sends.take(1):
+            return False
+        self._send_journals(requests_acks=False)
+        if self._collected or self.changes.has_changed():
+            self.changes.drain()
+            self.changes.schedule_dispatch()
+            self.on_iteration_end()
+        return True
+
+    def _send_journals(self, *, requests_acks: bool) -> None:
+        """Send the changes that need only the compiled core."""
+        for store in self._keyspace.stores.values() if self._sender is not None else ():
+            table: Any = store.table
+            if store.dirty and type(table) is _compiled.Table:
+                self._sender.send_journal(table, requests_acks)
 
     # Anti-entropy
 
@@ -391,6 +421,7 @@ class RingReplicator(Sink):
             # `hypercache.replication.quorum.manager` replicates these.
             return
         self._collected.append((store, whole, deadlines))
+        self.position.covering = self.position.last + 1
         if self.traced.traces:
             self._queue_collected()
 
@@ -483,7 +514,7 @@ class RingReplicator(Sink):
 
     def next_round(self) -> tuple[int, int]:
         """Return the position for the next units, and the position up to which all members that are in sync have acknowledged."""
-        position = self._position
+        position = self.position.last
         # Under load an older value is good enough: it only delays the trimming of the replicas' backlogs.
         if not (self._plans and position % _SETTLE_PERIOD):
             live = self.ring.committed.live
@@ -493,7 +524,7 @@ class RingReplicator(Sink):
                 if node_id in live and isinstance(feed := peer.feed, UnitFeed) and feed.supported and not feed.is_confirmed
             ]
             self._settled_position = max(self._settled_position, min(lagging, default=position))
-        self._position = position + 1
+        self.position.last = self.position.covering = position + 1
         return position + 1, self._settled_position
 
     def flushing(self, store: Store) -> None:
@@ -519,6 +550,7 @@ class RingReplicator(Sink):
         view = self.ring.view
         if origin_of(floor) != view.own_id or store.level == QUORUM:
             return
+        self.position.covering = self.position.last + 1
         self._forget_plans()
         for node_id in view.other_nodes():
             self._peer_of(node_id)
@@ -549,6 +581,9 @@ class RingReplicator(Sink):
             if feed.overflowed and feed.extended:
                 self.on_sync_needed(peer.node_id, True)
             if not feed.is_idle and peer.usable:
+                if feed.retry_at_ms > now_ms + REPLICATION_RETRY_MAX_MS:
+                    # The wall clock has stepped back.
+                    feed.retry_now(now_ms)
                 if positions is None and not is_suspended:
                     positions = self.next_round()
                 more |= peer.send(stores, now_ms, positions)
@@ -574,6 +609,10 @@ class RingReplicator(Sink):
     def _now_ms(self) -> int:
         return int(self._wall() * 1000)
 
+    def _note_lost(self, node_id: int, view: View) -> None:
+        self.lost_ms = self.lost_at[node_id] = self._now_ms()
+        self.lost(node_id, view, self.lost_ms)
+
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
         feed = self._new_feed(extended, _RingMember(self, self._keyspace, node_id, extended=extended))
         return PeerFeed(node_id, feed, self, schedule_flush=self.poke, settled=self._settled, now_ms=self._now_ms)
@@ -595,7 +634,7 @@ class RingReplicator(Sink):
         """Make the feeds recheck each queued key before sending it, since its slot may have moved."""
         held = set(new.other_nodes())
         for node_id in held.intersection(old.live - new.live):
-            self.lost_ms = self.lost_at[node_id] = self._now_ms()
+            self._note_lost(node_id, old)
         for node_id, peer in list(self._peers.items()):
             if not peer.feed.extended:
                 continue

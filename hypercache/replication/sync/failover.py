@@ -115,6 +115,13 @@ class Failover:
         """Return True if a member has not failed, and all its changes have arrived here in units."""
         return node_id not in self.failed and not self._inbound.is_torn(node_id)
 
+    def has_received(self, node_id: int, position: int) -> bool | None:
+        """Return whether a member's changes up to a position are part of the agreed history; None while that is not decided."""
+        stream = self._inbound.by_node.get(node_id)
+        if node_id in self.pending:
+            return None
+        return stream is not None and self._committed.own_id in self._committed.live and stream.has_received(position)
+
     def has_restarted(self, node_id: int) -> bool:
         """Return True if a member has restarted since its last unit. Its disk may have changes that it will not send."""
         stream = self._inbound.by_node.get(node_id)
@@ -141,6 +148,9 @@ class Failover:
         if own in before.live and own in after.live:
             for node_id in sorted(before.live - after.live):
                 self._begin(node_id, before, after)
+        else:
+            for stream in self._inbound.by_node.values():
+                stream.forget_received()
 
     def _begin(self, node_id: int, before: View, after: View) -> None:
         stream = self._inbound.by_node.get(node_id)

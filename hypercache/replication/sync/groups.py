@@ -131,6 +131,11 @@ class SyncGroups:
             return next((each for each in waits if each is not None), None)
         return group.handover.waiting
 
+    def has_received(self, name: str, node_id: int, position: int) -> bool | None:
+        """Like `Failover.has_received`. A member that steps down may still send its changes during the handover of a store."""
+        has_them = self._failover.has_received(node_id, position)
+        return None if has_them is False and self.waiting_of(name) is not None else has_them
+
     @property
     def taken(self) -> int:
         """Number of slots taken over from other nodes."""

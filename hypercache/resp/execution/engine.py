@@ -146,7 +146,10 @@ class Engine(Executor):
             session.keyspace.advance(now_ms)
         session.last_ms = now_ms
         replies: list[bytes] = []
-        if self.stalled_requests:
+        if not self.stalled_requests:
+            # The client may have waited for the earlier replies.
+            session.writes.is_pipelined = False
+        else:
             if data:
                 self._unread.append(data)
             if self._awaited is not None:
@@ -177,6 +180,8 @@ class Engine(Executor):
 
     def _joined(self, replies: list[bytes]) -> bytes | list[bytes]:
         session = self._session
+        if session.writes.is_running_here and not self.stalled_requests:
+            session.writes.ended_here()
         if session.tracking is not None and replies and not (session.forwarded or session.scripted):
             replies += session.server.trackers.take(session.tracking)
         if len(replies) == 1:

@@ -41,6 +41,8 @@ class ScriptScheduler:
         self._server = server
         # Runs work in the greenlet, and returns its result or the suspension marker. None without a clock.
         self.switch: Callable[[Work], Any] | None = None
+        # Sends the earlier changes to the replicas before work starts. Returns False if it need not be called for a millisecond.
+        self.send_changes: Callable[[], bool] = bool
         self.suspended = False
         self.abandoned = False  # whether the suspended work will never end
         self.closed = False  # whether new work is refused because the node is stopping
@@ -81,6 +83,7 @@ class ScriptScheduler:
             raise CommandError("ERR this node is stopping; the script was not run")
         if self._server.core is not None:
             self._server.core.hand_in()
+        self.send_changes()
         result = self.switch(work)
         if result is LEFT:
             self.leave(session)

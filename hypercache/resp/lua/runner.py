@@ -76,6 +76,7 @@ class ScriptRun(msgspec.Struct, eq=False):
     # For a client with CLIENT TRACKING, the keys that the script has read, by store.
     reads: dict[StoreLike, set[bytes]] = msgspec.field(default_factory=dict)
     abort_error: bytes | None = None  # error text that aborts the script, once set
+    write_refusal: str = ""  # the error that its first write got. It is also the reply, even if the script catches it
 
 
 class Scripting:
@@ -206,7 +207,7 @@ class Scripting:
                 for store, keys in run.reads.items():
                     session.tracking.reads(store, keys)
         reply: bytes = result[0] if type(result) is tuple else result
-        return reply
+        return error(run.write_refusal) if run.write_refusal else reply
 
     def _start_run(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> ScriptRun:
         flags, store, keyspace = script.flags, session.store, session.keyspace
@@ -373,11 +374,21 @@ class Scripting:
             return "Write commands are not allowed from read-only scripts."
         if run.is_full and entry.denies_oom and not run.wrote:
             return "-" + OUT_OF_MEMORY
+        if writes and not run.wrote and self._refuses_writes(run):
+            return "-" + run.write_refusal
         run.wrote = run.wrote or writes
         if run.caller.tracking is not None and "readonly" in entry.flags:
             run.reads.setdefault(run.store, set()).update(request[i] for i in key_positions(entry, request))
         self._observe(run, entry, request)
         return "" if run.owned is None and not run.waits else self._check_keys(run, run.owned, entry, request)
+
+    def _refuses_writes(self, run: ScriptRun) -> bool:
+        """Decide on a script's first write. A script that has written is never stopped halfway."""
+        admission = self._server.admission
+        if not run.write_refusal and run.draft is None:
+            refusal = admission.script_refusal
+            run.write_refusal = admission.write_refusal or ("" if refusal is None else refusal(run.caller, run.store))
+        return bool(run.write_refusal)
 
     def _observe(self, run: ScriptRun, entry: Command, request: list[bytes]) -> None:
         """Report a script that accesses several slots or stores, or fails to because they are at other nodes."""

@@ -7,7 +7,11 @@ from typing import TYPE_CHECKING
 from hypercache.resp.lua.busy_primaries import BusyPrimaries
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.resp.context import ServerContext
+    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.session import Session
 
 
 class CommandAdmission:
@@ -19,6 +23,8 @@ class CommandAdmission:
         self._write_refusal = ""
         self.pause_writes_only = False  # whether CLIENT PAUSE affects only writes
         self.refuses_writes = False  # whether `write_refusal` is set; saves each write the call of a property
+        # Returns the error for the writes of a client's script to a store, or an empty string; None if no store refuses them.
+        self.script_refusal: Callable[[Session, StoreLike], str] | None = None
         self.busy_primaries = BusyPrimaries(server)
 
     @property
@@ -43,3 +49,8 @@ class CommandAdmission:
         if write_refusal != self._write_refusal:
             self._write_refusal, self.refuses_writes = write_refusal, bool(write_refusal)
             self._server.choose_engine()
+
+    def check_script_writes(self, refusal: Callable[[Session, StoreLike], str] | None) -> None:
+        """Set `script_refusal`. Only Python calls it, so the compiled core runs no scripts while it is set."""
+        self.script_refusal = refusal
+        self._server.choose_engine()

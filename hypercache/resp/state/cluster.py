@@ -7,7 +7,6 @@ from collections.abc import Callable
 import msgspec
 
 from hypercache.resp.commands.cluster.near_get import NearReads
-from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.resp.contracts import (
     Barrier,
     ClusterMembers,
@@ -19,6 +18,7 @@ from hypercache.resp.contracts import (
     ReplyFence,
 )
 from hypercache.resp.topology import Topology
+from hypercache.resp.wait.service import WaitService
 
 
 class ClusterServices(msgspec.Struct, kw_only=True):
@@ -37,4 +37,5 @@ class ClusterServices(msgspec.Struct, kw_only=True):
     libraries: Libraries | None = None
     metadata: Metadata | None = None
     reply_fence: ReplyFence | None = None
+    position: object = None  # the `hypercache.changes.position.StreamPosition`, for the compiled core
     near: NearReads | None = None  # sends invalidations to near caches

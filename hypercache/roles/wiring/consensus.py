@@ -31,6 +31,7 @@ from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.serving import Request, StoreKind
 
 if TYPE_CHECKING:
     import random
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from hypercache.resp import ServerContext
     from hypercache.resp.databases import DatabaseMap
     from hypercache.roles.wiring.sharding import ShardingWiring
+    from hypercache.serving import Serving, Verdict
     from hypercache.store import EvictionPolicy
 
 
@@ -104,10 +106,8 @@ class RaftWiring:
         if sharding.alone and identity.boot == 1 and not hold:
             # A founder serves clients shortly before it has committed its level.
             level = FEATURE_LEVEL
-        self.features = features = FeatureGate(identity.node_id, level=level, hold=hold)
-        Gateway(
-            control, raft_stores, reactor, unsupported=lambda: features.unsupported, write_refusal=lambda: identity.write_refusal
-        )
+        self.features = FeatureGate(identity.node_id, level=level, hold=hold)
+        self.gateway = self._make_gateway(sharding.serving, raft_stores, reactor, wall)
         self.metadata = self._make_metadata(log, reactor, store_plugins or {}, recovered)
         self._maintenance = RaftMaintenance(control, raft_stores, reactor, wall)
         machine.on_control.subscribe(
@@ -125,6 +125,23 @@ class RaftWiring:
             # Last, because this replies to clients.
             lambda before, after: self.stores.waiters.applied(after),
         )
+
+    def _make_gateway(self, serving: Serving, stores: RaftStores, reactor: IReactorTime, wall: Callable[[], float]) -> Gateway:
+        def decide(began: float) -> Verdict:
+            self._keyspace.before_advance()
+            return serving.decide_interrupted(began)
+
+        gateway = Gateway(
+            self.control,
+            stores,
+            reactor,
+            unsupported=lambda: self.features.unsupported,
+            write_refusal=lambda: serving.decide(StoreKind.RAFT, Request.WRITE).error,
+            decide=decide,
+            wall=wall,
+        )
+        serving.changed.subscribe(lambda _: reactor.callLater(0, gateway.recheck_reads))
+        return gateway
 
     def _make_metadata(
         self, log: ConfirmedLog, reactor: IReactorTime, factories: Mapping[str, Any], recovered: ControlState | None

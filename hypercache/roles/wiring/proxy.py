@@ -23,10 +23,10 @@ from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.proxy.write_history import ProxyWriteHistory
 from hypercache.replication.ring_view import RingView
-from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.resp.context import Services
+from hypercache.resp.wait.service import WaitService
 from hypercache.roles.wiring.notifications import connect_notifications
-from hypercache.roles.wiring.sharding import NO_MAJORITY
+from hypercache.serving.reasons import NO_MAJORITY
 from hypercache.wire.messages import Barrier, Invalidate
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ class ProxyWiring:
             return "it answers CLUSTERDOWN: no cache node can be reached"
         voters = self._observer.state.voters
         if needs_majority(self._observer.state) and 2 * sum(self._link_to(each) is not None for each in voters) <= len(voters):
-            return NO_MAJORITY
+            return NO_MAJORITY.text
         if self._reactor.seconds() < self._links_due:
             members = self._observer.state.members.values()
             if any(each.is_alive and each.node_id != self._own_id and self._link_to(each.node_id) is None for each in members):
@@ -184,6 +184,7 @@ class ProxyWiring:
         if before.stores != after.stores or before.databases != after.databases:
             self._server.config.database_map.update(after.databases)
         self.router.set_replicas(after.replicas)
+        self._any_node.members_changed()
         if affects_sharding(before, after):
             self.router.refresh_engines()
         # Apply the ACL users before the ring makes any command routable.

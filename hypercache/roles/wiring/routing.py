@@ -8,23 +8,26 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
+from hypercache.cluster.fences.gates import gate_commands, gate_confirmations
 from hypercache.cluster.fences.majority_fence import MajorityFence
+from hypercache.cluster.fences.monitor import ServingMonitor
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.fences.stall_fence import StallFence
+from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.limits import SUSPICION_PAUSE_SECONDS
 from hypercache.net.endpoints import endpoint_string
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.persistence.identity import FORKED, REPLACED
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.tracking import TrackingSink
 from hypercache.replication.wait import ReplicaAcks
-from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.resp.context import Services
+from hypercache.resp.wait.service import WaitService
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.routing.scatter_gather import FlushOptions
+from hypercache.serving import Request
 from hypercache.slots import SLOTS
 from hypercache.wire.messages import Invalidate
 
@@ -73,7 +76,6 @@ class RoutingWiring:
         own_addresses: Callable[[], tuple[str, str]] | None = None,
     ) -> None:
         self._settings = settings
-        self._identity = control.identity
         self._keyspace = keyspace
         self._sharding = sharding
         self._control = control
@@ -84,6 +86,9 @@ class RoutingWiring:
         self._silence = settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
         busy = cluster_port.busy
+        majority = MajorityFence(control, ring, sharding.serving, clock=reactor, silence=self._silence)
+        self.fence = StallFence(control, ring, sharding.serving, majority, clock=reactor, grace_period=busy.grace_period)
+        self._monitor = ServingMonitor(control, ring, self.fence, sharding.clock_skew, clock=reactor, is_founder=sharding.alone)
         self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, own_addresses)
         self.router = Router(
             ring,
@@ -102,19 +107,13 @@ class RoutingWiring:
                 int(settings.replication.clock_skew_max * 1000),
                 replication.changes.dispatch_if_changed,
             ),
-            may_be_outdated=self._may_be_outdated,
+            may_be_outdated=self._monitor.may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
             grace_period=lambda: busy.grace_period(self.fence.stalled_at),
-        )
-        majority = MajorityFence(control, ring, sharding.handover, clock=reactor, silence=self._silence)
-        serves_alone = cluster.on_partition == "serve"
-        self.fence: StallFence = StallFence(
-            control, ring, sharding.handover, majority, clock=reactor, serves_alone=serves_alone, grace_period=busy.grace_period
         )
         self.reply_fence = ReplyFence(
             control, ring, self.fence, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall
         )
-        self._is_replay_fenced = False
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
         # The INFO sections and the collaborators for the server context.
@@ -153,10 +152,14 @@ class RoutingWiring:
         )
         self.replica_acks = self._make_replica_acks()
         server.cluster.copies = WaitService(server, self.replica_acks, self._reactor)
+        server.cluster.position = self._sharding.replication.replicator.position
+        server.scheduler.send_changes = self._sharding.replication.replicator.send_before_script
+        server.choose_engine()
         self._follow_ownership()
         self._connect_peers()
-        if self._identity.duplicate:
-            self._yield_to_duplicate()
+        gate_commands(self._sharding.serving, self._sharding.ring, self.router, server)
+        gate_confirmations(self._sharding.serving, self._barrier, self.fence.check)
+        self._monitor.check_identity()
 
     def stop(self) -> None:
         """Stop the fences."""
@@ -170,13 +173,14 @@ class RoutingWiring:
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
 
     def _make_replica_acks(self) -> ReplicaAcks:
-        replication = self._sharding.replication
+        replication, serving, ring = self._sharding.replication, self._sharding.serving, self._sharding.ring
         acks = ReplicaAcks(
             replication.changes,
             replication.anti_entropy,
             clock=self._reactor,
             voters=lambda: self._control.state.voters,
-            is_fenced=lambda store: replication.groups.of(store).handover.holding,
+            is_fenced=lambda store: serving.holds(ring.kind_of(store), Request.CONFIRMATION),
+            has_received=replication.groups.has_received,
         )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks
@@ -194,33 +198,36 @@ class RoutingWiring:
     def _connect_peers(self) -> None:
         """Run forwarded commands, and exchange filters, pub/sub messages and invalidations with the other members."""
         server, cluster_port, changes = self._server, self._cluster_port, self._sharding.replication.changes
-        cluster_port.watch_links(self._filtering)
+        cluster = self._settings.cluster
+        max_gap = max(2 * cluster.heartbeat, min(self._silence, cluster.forward_timeout))
+        cluster_port.watch_links(self._filtering, LateRequests(self._reactor, max_gap))
         sink = TrackingSink(server.trackers, changes)
         tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested)
         cluster_port.watch_links(sink)
         cluster_port.add_handler(
             self._filtering.handler(),
             OneWayHandler(Invalidate, tracking.on_invalidate),
-            CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=changes.dispatch_if_changed),
+            CommandHandler(
+                server,
+                server.table,
+                clock=self._reactor,
+                wall=self._wall,
+                after=changes.dispatch_if_changed,
+                serving=self._sharding.serving,
+                timeout=cluster.forward_timeout,
+            ),
         )
         self._sharding.ring.changed.subscribe(self._near.ring_changed, tracking.ring_changed)
 
     def _ring_changed(self, old: View, new: View) -> None:
         self._keyspace.alone = self._sharding.is_alone(new) and self._settings.persistence.mode != "storage"
-        self._confirm_replayed_view(new)
+        self._monitor.check_replayed(new)
         self._own_slots()
         if new.version != old.version + 1:
             # This node has missed a ring, or lost or regained contact. Its slots may have had another primary meanwhile.
             self._keyspace.end_fill_leases()
         self.router.on_ring_changed()
         self._recheck_blocked()
-
-    def _confirm_replayed_view(self, view: View) -> None:
-        """Hold the slots that a restarted node has in a replayed state. The ring may have had more nodes since."""
-        is_doubtful = self._may_be_outdated() and not (self._is_replay_fenced or self._control.is_only_member)
-        if is_doubtful and any(any(each.owned) for each in (view, *view.stores.values())):
-            self._is_replay_fenced = True
-            self.fence.confirm()
 
     def _expire_before_leaving(self, old: View, new: View) -> None:
         """At the end of a plan, publish the expired keys of the slots that this node still serves but is about to lose."""
@@ -240,34 +247,10 @@ class RoutingWiring:
         if self._server.waiting is not None:
             self._server.waiting.moved()
 
-    def _may_be_outdated(self) -> bool:
-        own = self._control.state.members.get(self._identity.node_id)
-        return own is not None and own.boot != self._identity.boot and not self._sharding.ring.suspects
-
     def maintain(self) -> None:
         """Check whether this node may serve, and report long work. Call it several times per second."""
         if self._has_long_work():
             self._cluster_port.busy.report_work()
-        if self._identity.duplicate or self._identity.forked:
-            self._yield_to_duplicate()
-            return
-        sharding, has_leader, is_in_sync = self._sharding, bool(self._control.leader), self._control.is_marked_in_sync
-        self.fence.tick()
+        self._monitor.tick()
         self._monitored.check()
-        sharding.note_leader(has_leader=has_leader)
-        if self._settings.cluster.on_partition == "refuse":
-            if has_leader and sharding.ring.refusing:
-                # The node sees the leader before it has applied the entries that reassigned its slots.
-                self.fence.confirm()
-            if has_leader or not sharding.handover.holding:
-                # After a stall the fence gives it time to find the leader.
-                sharding.ring.refuse(refusing=not has_leader)
-        sharding.clock_skew.correct(latest=is_in_sync)
-        self._server.admission.write_refusal = sharding.clock_skew.refusal()
-
-    def _yield_to_duplicate(self) -> None:
-        """Refuse writes, and in a cluster all requests: another process is running with this node id, or its history has forked."""
-        self._server.admission.write_refusal = self._identity.write_refusal
-        if self._identity.forked or not self._sharding.alone:
-            self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
-            self._sharding.ring.refuse(refusing=True)
+        self._sharding.clock_skew.correct(latest=self._control.is_marked_in_sync)

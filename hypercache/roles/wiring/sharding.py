@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import Applier
 from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.fences.gates import gate_slots
+from hypercache.cluster.fences.probes import Probes
 from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import target_of
-from hypercache.cluster_state.sharding import affects_sharding, needs_leader, needs_majority
+from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
-from hypercache.limits import READY_NO_LEADER_SECONDS
-from hypercache.persistence.identity import FORKED, REPLACED, Identity
+from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum.handlers import quorum_handlers
@@ -21,9 +22,10 @@ from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseServi
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.service import Replication
-from hypercache.ring import NO_NODE, View
+from hypercache.ring import View
 from hypercache.roles.process.tuning import report_failure
-from hypercache.slots import SLOTS
+from hypercache.serving import Event, Serving
+from hypercache.serving.reasons import CUT_OFF
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -41,9 +43,6 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier
     from hypercache.store import Keyspace
-
-_NOT_JOINED: Final = "it has not joined the cluster yet"
-NO_MAJORITY: Final = "it does not reach a majority of the voters, which unsharded, quorum and raft stores need"
 
 
 class ShardingWiring(DataPlane):
@@ -79,8 +78,9 @@ class ShardingWiring(DataPlane):
         self.alone = alone  # about to bootstrap a cluster, so it owns all slots until a ring is committed
         self._reactor = reactor
         self._wall = wall
+        self.serving = Serving(serves_alone=settings.cluster.on_partition == "serve")  # whether this node may serve
         # The primary of each slot.
-        self.ring = RingView(identity.node_id, identity.boot, serves_alone=settings.cluster.on_partition == "serve")
+        self.ring = RingView(identity.node_id, identity.boot, serves_alone=self.serving.serves_alone)
         if alone:
             self.ring.begin_alone()
         self.replication = Replication(
@@ -93,7 +93,7 @@ class ShardingWiring(DataPlane):
             ring=self.ring,
             tracer=tracer,
             boot_of=self.ring.boot_of,
-            merges_partitions=settings.cluster.on_partition == "serve",
+            merges_partitions=self.serving.serves_alone,
             changes=changes,
             boot=identity.boot,
             state=self._state,
@@ -118,7 +118,8 @@ class ShardingWiring(DataPlane):
             persistence=epochs,
             replay=replay,
         )
-        self._leaderless_since: float | None = None
+        gate_slots(self.serving, self.ring, self.handover)
+        self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 
     def _state(self) -> ControlState:
         return self.control_machine.state
@@ -168,8 +169,12 @@ class ShardingWiring(DataPlane):
 
     def suspects_changed(self, suspects: frozenset[int]) -> None:
         """Take over the slots of level ``async`` of these nodes, if this node serves while it is cut off from the majority."""
-        if self._settings.cluster.on_partition == "serve":
+        if suspects:
+            self.serving.record(Event.CUT_OFF, self._reactor.seconds())
+        if self.serving.serves_alone:
             self.ring.suspect(suspects)
+        if not suspects and self.serving.is_set(CUT_OFF):
+            self.serving.record(Event.RECONNECTED, self._reactor.seconds())
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Pause the quorum stores around a planned change of primaries."""
@@ -185,60 +190,17 @@ class ShardingWiring(DataPlane):
         # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
         return done, total + self.quorum.unready(plan), records, size
 
-    def note_leader(self, *, has_leader: bool) -> None:
-        """Record whether this node knows a leader. Call it several times per second."""
-        if has_leader:
-            self._leaderless_since = None
-        elif self._leaderless_since is None:
-            self._leaderless_since = self._reactor.seconds()
-
-    def _election_failure(self) -> str:
-        """Describe an election that takes far too long; empty if there is none."""
-        since = self._leaderless_since
-        is_overdue = since is not None and self._reactor.seconds() - since > READY_NO_LEADER_SECONDS
-        return f"it has had no leader for more than {READY_NO_LEADER_SECONDS:g} s" if is_overdue else ""
-
     def not_ready_reason(self, *, has_leader: bool) -> str:
         """Return why this node is not ready; empty if it is."""
-        return self._not_serving_reason(has_leader=has_leader) or ("" if self.alone else self._missing_replicas())
+        self.keyspace.before_advance()
+        return self._probes.not_ready_reason(has_leader=has_leader)
 
     def no_quorum_reason(self, *, has_leader: bool) -> str:
-        """Return why SENTINEL CKQUORUM fails even if a majority is reachable. A node that is catching up forwards, and passes."""
-        return self._not_serving_reason(has_leader=has_leader) or self._election_failure()
+        """Return why SENTINEL CKQUORUM fails even if a majority is reachable; empty if it does not."""
+        return self._probes.no_quorum_reason(has_leader=has_leader)
 
-    def _not_serving_reason(self, *, has_leader: bool) -> str:
-        """Return why this node fails commands that another node may serve; empty if it does not.
-
-        If this node knows a leader, slots without a live replica do not count, because they are unavailable at every node.
-        """
-        if self._identity.duplicate:
-            return REPLACED
-        if self._identity.forked:
-            return FORKED
-        missing = self.ring.view.primaries.count(NO_NODE)
-        if missing == SLOTS and not self.ring.view.version:
-            return _NOT_JOINED
-        if missing == SLOTS or (missing and not has_leader):
-            return f"it answers CLUSTERDOWN: {missing} of the {SLOTS} slots have no primary"
-        if not self.alone and self.ring.boot_of(self._identity.node_id) != self._identity.boot:
-            return _NOT_JOINED
-        if self.ring.suspects and needs_majority(self._state(), serves_alone=True):
-            return NO_MAJORITY
-        return self._election_failure() if needs_leader(self._state()) else ""
-
-    def _missing_replicas(self) -> str:
-        """Return why this node, which has joined, does not hold its replicas yet; empty if it does."""
-        state = self._state()
-        own = state.members[self._identity.node_id]
-        if state.in_ring(own.node_id):
-            if own.may_be_primary:
-                return ""
-        elif not own.wants_slots:
-            return ""
-        elif state.plan is None:
-            return "it has not been given slots yet"
-        behind = self.replication.groups.behind + self.quorum.missing_slots()
-        return f"it is catching up: {behind} slots behind, {self.replication.anti_entropy.records} records copied"
+    def _copy_progress(self) -> tuple[int, int]:
+        return self.replication.groups.behind + self.quorum.missing_slots(), self.replication.anti_entropy.records
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""

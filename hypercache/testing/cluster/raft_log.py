@@ -115,8 +115,8 @@ class GroupMember:
     def campaign(self) -> None:
         """Do nothing: `SimulatedLog` elects the leader."""
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry. Fires with its result when this node has applied it."""
+    def propose(self, data: bytes, admit: object = None) -> Deferred[bytes]:
+        """Propose an entry. Fires with its result when this node has applied it. Only raft stores pass ``admit``."""
         return self._log.propose(self, data)
 
     def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:

@@ -191,7 +191,8 @@ def test_each_command_is_admitted_anew(cluster: QuorumGroup, obstacle: str, monk
     primary = cluster.primary_of(b"k")
     # The primary keeps the state of forwarded commands between messages, as the event loop does for a client.
     client = cluster.others(primary)[0].client()
-    assert client.run("set", "k", 1) == OK
+    # The first message on a link has a flag, and goes to Python.
+    assert [client.run("set", "k", 1) for _ in range(2)] == [OK, OK]
     if obstacle == "none":
         primary.quorum.serves_all = None
     elif obstacle == "no lease":

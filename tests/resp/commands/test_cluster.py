@@ -10,7 +10,8 @@ import hiredis
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.resp.commands.cluster.wait import Copies, WaitService
+from hypercache.resp.wait.progress import Copies
+from hypercache.resp.wait.service import WaitService
 from hypercache.resp.topology import TopologyLink, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import EngineClient
@@ -243,7 +244,7 @@ class Waiting:
     def __init__(self) -> None:
         self.asked: list[tuple[object, Copies, int, Callable[[Copies], None]]] = []
 
-    def known(self, session: object, wanted: int) -> None:
+    def count_if_known(self, session: object, wanted: int) -> None:
         """Return None, so that the replicas must be queried."""
 
     def wait(self, session: object, count: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
@@ -294,6 +295,6 @@ def test_wait_does_not_block_in_a_transaction(client: EngineClient) -> None:
 
 
 def test_wait_returns_immediately_if_writes_are_majority_acknowledged(client: EngineClient) -> None:
-    written: Any = SimpleNamespace(always=lambda store: 2)
+    written: Any = SimpleNamespace(guaranteed_replicas=lambda store: 2)
     client.server.copies = WaitService(client.server, written, Clock())
     assert client.run("wait", 5, 0) == b":2\r\n"

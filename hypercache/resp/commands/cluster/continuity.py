@@ -15,10 +15,10 @@ from hypercache.resp.table import command
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp.commands.cluster.wait import ReplicationProgress
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
+    from hypercache.resp.wait.progress import ReplicationProgress
 
 IMPORTER_PREFIX: Final = "hypercache-import-"
 """The client name of `hypercache import` starts with this."""
@@ -67,8 +67,8 @@ def _report_later(server: ServerContext, done: Callable[[bytes], None]) -> None:
     if not stores:
         on_count(0)
     for store in stores.values():
-        if (guaranteed := written.always(store)) is None:
-            written.count(store, written.most(store), _WAIT_SECONDS, on_count)
+        if (guaranteed := written.guaranteed_replicas(store)) is None:
+            written.count(store, written.max_replicas(store), _WAIT_SECONDS, on_count)
         else:
             on_count(guaranteed)
 
@@ -85,7 +85,7 @@ def _report(server: ServerContext, written: ReplicationProgress, stores: dict[in
         failover_ms=written.lost_ms,
         owners=sum(each.slots > 0 for each in members),
         has_slots=own.slots > 0,
-        replicas=min((written.always(each) or written.most(each) for each in stores.values()), default=0),
+        replicas=min((written.guaranteed_replicas(each) or written.max_replicas(each) for each in stores.values()), default=0),
         acknowledged=acknowledged,
         evicted=sum(each.evicted for each in stores.values()),
         floors={number: f"{store.floor:032x}" for number, store in stores.items() if store.floor},

@@ -1,0 +1,88 @@
+"""The answers of a cache node to the readiness probe and to SENTINEL CKQUORUM."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.cluster_state.sharding import needs_leader
+from hypercache.ring import NO_NODE
+from hypercache.serving import Request, StoreKind
+from hypercache.serving.reasons import ELECTION_OVERDUE
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.persistence.identity import Identity
+    from hypercache.replication.ring_view import RingView
+    from hypercache.serving import Serving
+
+_NOT_JOINED: Final = "it has not joined the cluster yet"
+
+
+class Probes:
+    """Combines the reasons of `Serving` with what the ring says about this node.
+
+    Args:
+        state: returns the applied cluster state.
+        progress: returns how many slots this node has yet to copy, and how many records it has copied.
+        is_founder: whether the node has started without other members.
+    """
+
+    def __init__(
+        self,
+        serving: Serving,
+        ring: RingView,
+        identity: Identity,
+        *,
+        state: Callable[[], ControlState],
+        progress: Callable[[], tuple[int, int]],
+        is_founder: bool,
+    ) -> None:
+        self._serving = serving
+        self._ring = ring
+        self._identity = identity
+        self._state = state
+        self._progress = progress
+        self._is_founder = is_founder
+
+    def not_ready_reason(self, *, has_leader: bool) -> str:
+        """Return why this node is not ready; empty if it is."""
+        return self._not_serving_reason(has_leader=has_leader) or ("" if self._is_founder else self._missing_replicas())
+
+    def no_quorum_reason(self, *, has_leader: bool) -> str:
+        """Return why SENTINEL CKQUORUM fails even if a majority is reachable. A node that is catching up forwards, and passes."""
+        return self._not_serving_reason(has_leader=has_leader) or self._serving.texts().get(ELECTION_OVERDUE.name, "")
+
+    def _not_serving_reason(self, *, has_leader: bool) -> str:
+        """Return why this node fails commands that another node may serve; empty if it does not.
+
+        If this node knows a leader, slots without a live replica do not count, because they are unavailable at every node.
+        """
+        ring = self._ring
+        if refusal := self._serving.decide(StoreKind.NONE, Request.PROBE).text:
+            return refusal
+        missing = ring.view.primaries.count(NO_NODE)
+        if missing == SLOTS and not ring.view.version:
+            return _NOT_JOINED
+        if missing == SLOTS or (missing and not has_leader):
+            return f"it answers CLUSTERDOWN: {missing} of the {SLOTS} slots have no primary"
+        if not self._is_founder and ring.boot_of(self._identity.node_id) != self._identity.boot:
+            return _NOT_JOINED
+        kinds = [*map(ring.kind_of, ring.committed.stores), *([StoreKind.RAFT] if needs_leader(self._state()) else [])]
+        return next(filter(None, (self._serving.decide(kind, Request.PROBE).text for kind in kinds)), "")
+
+    def _missing_replicas(self) -> str:
+        """Return why this node, which has joined, does not hold its replicas yet; empty if it does."""
+        state = self._state()
+        own = state.members[self._identity.node_id]
+        if state.in_ring(own.node_id):
+            if own.may_be_primary:
+                return ""
+        elif not own.wants_slots:
+            return ""
+        elif state.plan is None:
+            return "it has not been given slots yet"
+        behind, copied = self._progress()
+        return f"it is catching up: {behind} slots behind, {copied} records copied"

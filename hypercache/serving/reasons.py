@@ -1,0 +1,200 @@
+"""The reasons why a node does not serve: the events that set and clear each, and the requests that it holds or refuses.
+
+The values of the enums are the words of the table in docs/internals/consistency.md, which a test compares with `REASONS`.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final, NamedTuple
+
+
+class Event(Enum):
+    """Something that has happened to this node."""
+
+    STALLED = "stalled"  # it has run no timer for `STALL_SECONDS`
+    VIEW_DOUBTED = "view doubted"  # it has slots in a replayed state, or has found the leader after it refused to serve
+    VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended, and one other node has led all along
+    VIEW_REGAINED = "view regained"  # the same, but other nodes may have been without a leader, and served on their own
+    CONFIRMATION_FAILED = "confirmation failed"  # no leader has answered such a read
+    REJOINED = "rejoined"  # it is marked up and linked to all live members, or has waited long enough for that
+    MAJORITY_SILENT = "majority silent"  # it has not heard a majority of three or more voters for one heartbeat plus 1 s
+    MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or no store needs a majority any more
+    CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
+    RECONNECTED = "reconnected"
+    LEADER_LOST = "leader lost"
+    ELECTION_OVERDUE = "election overdue"  # it has had no leader for `READY_NO_LEADER_SECONDS`
+    LEADER_FOUND = "leader found"
+    CLOCK_AHEAD = "clock ahead"  # its wall clock is too far ahead of most others. The detail is the difference in seconds
+    CLOCK_AGREES = "clock agrees"
+    DUPLICATE_FOUND = "duplicate found"  # another process runs with its node id
+    DUPLICATE_MEMBER_FOUND = "duplicate member found"  # the same, in a cluster with other members
+    FORK_FOUND = "fork found"
+    STOPPING = "stopping"  # it has begun to close its clients, because it shuts down or leaves the cluster
+    # These two set no reason. They concern only the commands that were in progress.
+    REPLACED = "replaced"  # it has applied a state in which it is marked down
+    LONG_SCRIPT_ENDED = "long script ended"  # the script's writes were not replicated for `STALL_SECONDS`
+
+
+class StoreKind(Enum):
+    """The rules by which a store is served."""
+
+    SHARDED = "sharded"  # level async, and both sides of a partition may serve it. In a cluster of two, unsharded stores too
+    SCRIPTED = "scripted"  # level async, and unsharded by ``auto`` only for its scripts
+    EXCLUSIVE = "exclusive"  # level async, unsharded, and with at most one primary
+    QUORUM = "quorum"
+    RAFT = "raft"
+    NONE = "no store"  # for requests that concern the whole node
+
+
+class Request(Enum):
+    """A kind of request."""
+
+    READ = "read"
+    WRITE = "write"
+    SCRIPT_WRITE = "script write"
+    FORWARDED = "forwarded command"  # a command of a proxy that another node could run as well
+    CONFIRMATION = "confirmation"  # WAIT and WAITAOF; without a store, SUBSCRIBE and other changes that concern all nodes
+    PROBE = "probe"  # readiness and SENTINEL CKQUORUM. They fail if this is refused for no store, or for a store that exists
+
+
+class Verdict(Enum):
+    """What happens to a request."""
+
+    SERVE = "serve"
+    HOLD = "hold"
+    REFUSE = "refuse"
+
+
+class Rule(NamedTuple):
+    """The verdict of a reason on some requests to some stores."""
+
+    verdict: Verdict
+    requests: tuple[Request, ...]
+    stores: tuple[StoreKind, ...]
+    needs_refuse_policy: bool = False  # whether it applies only with ``cluster.on_partition = "refuse"``
+
+
+class Reason(NamedTuple):
+    """A row of the table."""
+
+    name: str
+    text: str  # for error replies and probes; ``{}`` stands for the detail of the event
+    set_by: tuple[Event, ...]
+    cleared_by: tuple[Event, ...]
+    rules: tuple[Rule, ...]
+    code: str = "CLUSTERDOWN"  # the first word of an error reply
+
+
+_HOLD: Final = Verdict.HOLD
+_REFUSE: Final = Verdict.REFUSE
+_WRITES: Final = (Request.WRITE, Request.SCRIPT_WRITE)
+_COMMANDS: Final = (Request.READ, *_WRITES)
+_ASYNC: Final = (StoreKind.SHARDED, StoreKind.SCRIPTED, StoreKind.EXCLUSIVE)
+_STORES: Final = (*_ASYNC, StoreKind.QUORUM, StoreKind.RAFT)
+_NOT_READY: Final = Rule(_REFUSE, (Request.PROBE,), (StoreKind.NONE,))
+_MINORITY_TEXT: Final = "it does not reach a majority of the voters, which unsharded, quorum and raft stores need"
+_MINORITY_RULES: Final = (
+    Rule(_REFUSE, (Request.SCRIPT_WRITE,), (StoreKind.SCRIPTED,)),
+    Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)),
+    Rule(_REFUSE, (Request.PROBE,), (StoreKind.EXCLUSIVE, StoreKind.QUORUM, StoreKind.RAFT)),
+)
+_CONFIRMATION_ENDED: Final = (Event.VIEW_CONFIRMED, Event.VIEW_REGAINED, Event.CONFIRMATION_FAILED)
+
+FORKED: Final = Reason(
+    "forked",
+    "this node founded a second cluster with the id of an existing one",
+    set_by=(Event.FORK_FOUND,),
+    cleared_by=(),
+    rules=(Rule(_REFUSE, _COMMANDS, _STORES), _NOT_READY),
+)
+DUPLICATE: Final = Reason(
+    "duplicate",
+    "another process is running with this node id: writes here would not be replicated",
+    set_by=(Event.DUPLICATE_FOUND, Event.DUPLICATE_MEMBER_FOUND),
+    cleared_by=(),
+    rules=(Rule(_REFUSE, _WRITES, _STORES), _NOT_READY),
+    code="READONLY",
+)
+DUPLICATE_MEMBER: Final = Reason(
+    "duplicate member",
+    DUPLICATE.text,
+    set_by=(Event.DUPLICATE_MEMBER_FOUND,),
+    cleared_by=(),
+    rules=(Rule(_REFUSE, (Request.READ,), _STORES),),
+)
+CLOCK_AHEAD: Final = Reason(
+    "clock ahead",
+    "the clock of this node is {} seconds ahead of most others, which would reject its writes; correct the clock",
+    set_by=(Event.CLOCK_AHEAD,),
+    cleared_by=(Event.CLOCK_AGREES,),
+    rules=(Rule(_REFUSE, _WRITES, (*_ASYNC, StoreKind.QUORUM)),),
+    code="CLOCKAHEAD",
+)
+STOPPING: Final = Reason(
+    "stopping",
+    "it is stopping",
+    set_by=(Event.STOPPING,),
+    cleared_by=(),
+    rules=(Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY),
+)
+CUT_OFF: Final = Reason(
+    "cut off",
+    _MINORITY_TEXT,
+    set_by=(Event.CUT_OFF,),
+    cleared_by=(Event.RECONNECTED,),
+    rules=(Rule(_REFUSE, _COMMANDS, (StoreKind.EXCLUSIVE,)), *_MINORITY_RULES),
+    # Sentinel clients look for the primary again after this error.
+    code="READONLY",
+)
+NO_MAJORITY: Final = Reason(
+    "no majority",
+    _MINORITY_TEXT,
+    set_by=(Event.MAJORITY_SILENT,),
+    cleared_by=(Event.MAJORITY_CONFIRMED,),
+    rules=(Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), (StoreKind.EXCLUSIVE,)), *_MINORITY_RULES),
+    code=CUT_OFF.code,
+)
+NO_LEADER: Final = Reason(
+    "no leader",
+    "it knows no leader",
+    set_by=(Event.LEADER_LOST, Event.CONFIRMATION_FAILED),
+    cleared_by=(Event.LEADER_FOUND,),
+    rules=(Rule(_REFUSE, _COMMANDS, _ASYNC, needs_refuse_policy=True),),
+)
+ELECTION_OVERDUE: Final = Reason(
+    "election overdue",
+    "it has had no leader for more than {} s",
+    set_by=(Event.ELECTION_OVERDUE,),
+    cleared_by=(Event.LEADER_FOUND,),
+    rules=(Rule(_REFUSE, (Request.PROBE,), (StoreKind.QUORUM, StoreKind.RAFT)),),
+)
+VIEW_UNCONFIRMED: Final = Reason(
+    "view unconfirmed",
+    "it is checking whether other nodes have taken over its slots",
+    set_by=(Event.STALLED, Event.VIEW_DOUBTED),
+    cleared_by=_CONFIRMATION_ENDED,
+    rules=(Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC),),
+)
+REJOINING: Final = Reason(
+    "rejoining",
+    "it has stalled, and does not know yet whether it is still a member in good standing",
+    set_by=(Event.STALLED,),
+    cleared_by=(Event.REJOINED, Event.CONFIRMATION_FAILED),
+    rules=(Rule(_HOLD, (Request.CONFIRMATION,), (*_ASYNC, StoreKind.NONE)), _NOT_READY),
+)
+
+REASONS: Final = (
+    FORKED,
+    DUPLICATE,
+    DUPLICATE_MEMBER,
+    CLOCK_AHEAD,
+    STOPPING,
+    CUT_OFF,
+    NO_MAJORITY,
+    NO_LEADER,
+    ELECTION_OVERDUE,
+    VIEW_UNCONFIRMED,
+    REJOINING,
+)
+"""A refusal precedes a hold. Of several reasons with the same verdict, the first one here is reported."""

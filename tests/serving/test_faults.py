@@ -1,0 +1,175 @@
+"""What a node serves and confirms during partitions, freezes and long scripts."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.limits import SCRIPT_SENDS_BURST_COUNT
+from tests.harness.simulated import SimulatedCluster
+
+LOCK = "return redis.call('SET', KEYS[1], ARGV[1], 'NX') and 1 or 0"
+CAUGHT = "redis.pcall('SET', KEYS[1], ARGV[1]) return 1"
+SLOW = "local n = 0 redis.call('INCR', KEYS[1]) for i = 1, ARGV[1] do n = n + i end return 1"
+
+
+def others_of(number):
+    return [each for each in (1, 2, 3) if each != number]
+
+
+def cut_off(cluster, number):
+    cluster.partition([number], [each for each in cluster.running() if each != number])
+    cluster.wait(lambda: number in cluster.serving() and not cluster.state.members[number].is_alive, step=0.1)
+    cluster.run(1.0)
+
+
+def scripted_cluster(*settings):
+    cluster = SimulatedCluster(3, *settings)
+    assert cluster.ask(1, "EVAL", LOCK, 1, "earlier", 1) == 1
+    cluster.run(0.3)
+    return cluster
+
+
+# Scripts in a partition
+
+
+@pytest.mark.parametrize("is_primary", [True, False])
+def test_a_node_without_a_majority_refuses_only_the_scripts_that_write(is_primary):
+    cluster = scripted_cluster()
+    library = "#!lua name=locks\nredis.register_function('lock', function(k, a) return redis.call('SETNX', k[1], a[1]) end)"
+    assert cluster.ask(1, "FUNCTION", "LOAD", library) == b"locks"
+    alone = cluster.primary() if is_primary else cluster.primary() % 3 + 1
+    cut_off(cluster, alone)
+    client = cluster.client(alone)
+    assert cluster.ask(others_of(alone)[0], "EVAL", LOCK, 1, "lock", "majority") == 1
+    replies = [client.ask(*each, 1, "lock", "minority") for each in [("EVAL", LOCK), ("EVAL", CAUGHT), ("FCALL", "lock")]]
+    replies += [client.ask(*each) for each in [("MULTI",), ("EVAL", LOCK, 1, "lock", "minority"), ("EXEC",)]][-1]
+    assert [str(each).split()[0] for each in replies] == ["READONLY"] * 4
+    assert [client.ask("SET", "plain", 1), client.ask("EVAL", "return redis.call('GET', KEYS[1])", 1, "plain")] == [b"OK", b"1"]
+    assert cluster.is_ready(alone)
+    cluster.heal()
+    cluster.wait(lambda: cluster.state.members[alone].may_be_primary, step=0.1)
+    assert [client.ask("GET", "lock"), client.ask("EVAL", LOCK, 1, "next", 1)] == [b"majority", 1]
+
+
+def test_the_primary_stops_running_scripts_before_it_is_replaced():
+    cluster = scripted_cluster()
+    primary = cluster.primary()
+    client = cluster.client(primary)
+    cluster.partition([primary], others_of(primary))
+    cluster.wait(lambda: cluster.primary() != primary)
+    assert str(client.ask("EVAL", LOCK, 1, "lock", 1)).startswith("READONLY")
+
+
+def test_sharding_on_keeps_scripts_available_without_a_majority():
+    cluster = scripted_cluster("cluster.sharding=on")
+    cut_off(cluster, 3)
+    assert cluster.ask(3, "EVAL", LOCK, 1, "lock", 1) == 1
+
+
+def test_the_survivor_of_two_nodes_runs_scripts():
+    cluster = SimulatedCluster(2)
+    assert cluster.ask(1, "EVAL", LOCK, 1, "earlier", 1) == 1
+    cluster.kill(2)
+    cluster.run(6.0)
+    assert cluster.ask(1, "EVAL", LOCK, 1, "lock", 1) == 1
+
+
+def test_a_script_cannot_write_on_a_node_whose_clock_is_ahead():
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster.world.hosts[2].ahead += 3600
+    cluster.run(1.0)
+    assert str(cluster.ask(2, "EVAL", CAUGHT, 1, cluster.key_of(2), 1)).startswith("CLOCKAHEAD")
+
+
+# Writes that their sender has given up
+
+
+@pytest.mark.parametrize("level", ["async", "quorum"])
+def test_a_write_that_was_delayed_in_a_link_does_not_overwrite_later_ones(level):
+    cluster = SimulatedCluster(3, "cluster.forward_timeout=2")
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "data", "LEVEL", level) == b"OK"
+    proxy, key = cluster.add_proxy(), cluster.key_of(2)
+    cluster.run(3.0)
+    client = cluster.client(proxy, "data")
+    assert client.ask("SET", key, 0) == b"OK"
+    cluster.partition([proxy], [2])
+    assert "may or may not" in str(client.ask("SET", key, 1))
+    assert cluster.client(1, "data").ask("SET", key, 2) == b"OK"
+    cluster.heal()
+    cluster.run(1.0)
+    assert cluster.client(proxy, "data").ask("GET", key) == b"2"
+
+
+def test_a_delayed_write_succeeds_once_if_its_sender_still_waits():
+    cluster = SimulatedCluster(3)
+    proxy = cluster.add_proxy()
+    cluster.partition([proxy], [2])
+    replies = cluster.send(proxy, "INCR", cluster.key_of(2))
+    cluster.run(2.0)
+    cluster.heal()
+    assert [cluster.wait_reply(replies), cluster.ask(1, "GET", cluster.key_of(2))] == [1, b"1"]
+
+
+def test_a_write_does_not_run_after_a_pause_that_has_outlasted_its_timeout():
+    cluster = SimulatedCluster(3, "cluster.forward_timeout=2")
+    key, admission = cluster.key_of(2), cluster.node(2).server.admission
+    admission.pause_until_ms = cluster.node(2).now_ms() + 6000
+    assert isinstance(cluster.ask(1, "SET", key, 1), Exception)
+    cluster.run(6.0)
+    assert cluster.ask(1, "GET", key) is None
+
+
+# Changes before a script
+
+
+@pytest.mark.parametrize("earlier", [("SET", "key", 1), ("EVAL", LOCK, 1, "key", 1), ("SETRANGE", "key", 0, 1)])
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_writes_reach_the_replicas_while_a_later_script_runs(earlier, in_transaction):
+    cluster = scripted_cluster()
+    primary = cluster.primary()
+    client, script = cluster.client(primary), [("EVAL", SLOW, 1, "counter", 10_000_000)]
+    assert client.ask("EVAL", SLOW, 1, "counter", 1) == 1
+    client.send_all(earlier, *([("MULTI",), *script, ("EXEC",)] if in_transaction else script))
+    cluster.run(0.05)
+    assert cluster.node(primary).server.scheduler.suspended
+    replicas = [cluster.node(each).keyspace.stores["default"] for each in others_of(primary)]
+    assert [(each.get(b"key"), each.get(b"counter")) for each in replicas] == [(b"1", b"1")] * 2
+
+
+def test_a_flood_of_short_scripts_shares_units():
+    cluster = scripted_cluster()
+    primary, count = cluster.primary(), 4 * SCRIPT_SENDS_BURST_COUNT
+    position = cluster.node(primary).sharding.replication.replicator.position
+    before = position.last
+    replies = cluster.client(primary).send_all(*[("EVAL", LOCK, 1, number, 1) for number in range(count)])
+    cluster.wait(lambda: len(replies) == count)
+    assert position.last - before < count // 2
+
+
+# Confirmations after a freeze
+
+
+@pytest.mark.parametrize("seconds", [1.5, 3.0, 8.0])
+def test_a_resumed_node_confirms_a_subscription_only_when_it_gets_all_messages(seconds):
+    cluster = SimulatedCluster(3)
+    proxy, client = cluster.add_proxy(), cluster.client(3)
+    cluster.pause(3)
+    cluster.run(seconds)
+    replies = client.send("SUBSCRIBE", "news")
+    cluster.resume(3)
+    cluster.wait(lambda: replies, step=0.0005)
+    for number in (1, 2, proxy):
+        cluster.send(number, "PUBLISH", "news", number)
+    cluster.run(0.5)
+    assert sorted(int(each[2]) for each in replies[1:]) == [1, 2, proxy]
+
+
+def test_a_resumed_node_is_not_ready_until_it_has_rejoined():
+    cluster = SimulatedCluster(3)
+    cluster.pause(3)
+    cluster.run(3.0)
+    cluster.resume(3)
+    assert "has stalled" in cluster.node(3).sharding.not_ready_reason(has_leader=True)
+    assert "has stalled" in cluster.node(3).sharding.no_quorum_reason(has_leader=True)
+    cluster.wait_ready(3)
+    assert cluster.node(3).sharding.serving.texts() == {}
