@@ -32,6 +32,8 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
     table.rewind_clock(table.now_ms << MS_SHIFT)
     store.floor = _backdate(store.floor, limit)
     tombstones.forget_marks_above(limit)
+    # The floors that remain may be ahead of the clock. Replicas would drop a new write that is not above them.
+    table.observe(max(store.floor, tombstones.latest_mark))
     store.operation_log.clear()
     if store._histories is not None:
         store._histories.clear()

@@ -207,6 +207,11 @@ class Tombstones:
         if self.floors.pop(slot, None) is not None:
             self.used_bytes -= _MARK_BYTES
 
+    @property
+    def latest_mark(self) -> int:
+        """The latest of the per-slot sync stamps and floors; 0 for none."""
+        return max((*self._synced, *self.floors.values()), default=0)
+
     def forget_marks_above(self, limit: int) -> None:
         """Drop the per-slot sync stamps and floors that are above ``limit``."""
         self._synced = [0 if stamp > limit else stamp for stamp in self._synced]

@@ -136,3 +136,15 @@ def test_isolated_writes_under_a_fast_clock_lose_to_later_writes() -> None:
     cluster.run(20.0)
     expected = dict.fromkeys(KEYS[:100], b"late") | dict.fromkeys(KEYS[100:], b"early")
     assert [cluster.held(number) for number in (1, 2)] == [expected] * 2
+
+
+def test_writes_replicate_when_all_clocks_step_back_to_just_before_a_flush() -> None:
+    cluster = Clocked(0.0, 0.0, 0.0)
+    assert cluster.ask(1, b"FLUSHALL") == b"OK"
+    cluster.step_clocks(120.0)
+    cluster.run(2.0)
+    assert cluster.ask(1, b"MSET", *values(b"old")[:20]) == b"OK"
+    cluster.step_clocks(-150.0)
+    cluster.run(2.0)
+    assert cluster.ask_and_run(1, b"MSET", *values(b"new")) == b"OK"
+    assert [cluster.held(number) for number in (1, 2, 3)] == [dict.fromkeys(KEYS, b"new")] * 3
