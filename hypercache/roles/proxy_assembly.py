@@ -86,7 +86,7 @@ def assemble_proxy(env: Environment, removed: Callable[[], None], clients: Clien
 
     tree = OrderedServices("proxy")
     parts = ProxyParts(keyspace, observer, port, clients, data_path, process, former_workers, paths, Listeners(), Listeners(), tree)
-    parts.tick.subscribe(advance_keyspace)
+    parts.tick.subscribe(advance_keyspace, data_path.stalls.tick)
     for service in _services(env, parts):
         service.setServiceParent(tree)
     return parts

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.barrier import ClusterBarrier
+from hypercache.cluster.fences.gates import gate_confirmations
 from hypercache.cluster_state.sharding import affects_sharding, needs_majority
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
@@ -19,6 +20,7 @@ from hypercache.proxy.reads import ReadOptions
 from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.proxy.replica_choice import HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.proxy.router import ProxyRouter
+from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.proxy.write_history import ProxyWriteHistory
@@ -26,6 +28,7 @@ from hypercache.replication.ring_view import RingView
 from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService
 from hypercache.roles.wiring.notifications import connect_notifications
+from hypercache.serving import Serving
 from hypercache.serving.reasons import NO_MAJORITY
 from hypercache.wire.messages import Barrier, Invalidate
 
@@ -93,6 +96,9 @@ class ProxyWiring:
         self._writes = ProxyWriteHistory(self.ring, self.router.count_of, lambda: observer.state.voters, context.wall)
         self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
         self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)
+        serving = Serving()
+        self.stalls = StallMonitor(serving, self._is_linked, reactor)
+        gate_confirmations(serving, self._barrier, self.stalls.check)
         self._stores = ProxyStores(client, keyspace, self._barrier)
         # The collaborators for the server context.
         self.services = Services(
@@ -168,11 +174,15 @@ class ProxyWiring:
         if needs_majority(self._observer.state) and 2 * sum(self._link_to(each) is not None for each in voters) <= len(voters):
             return NO_MAJORITY.text
         if self._reactor.seconds() < self._links_due:
-            members = self._observer.state.members.values()
-            if any(each.is_alive and each.node_id != self._own_id and self._link_to(each.node_id) is None for each in members):
+            if not self._is_linked():
                 return "it is connecting to the other members"
             self._links_due = 0.0
         return ""
+
+    def _is_linked(self) -> bool:
+        """Return whether this proxy has links to all other live members."""
+        members = self._observer.state.members.values()
+        return all(self._link_to(each.node_id) is not None for each in members if each.is_alive and each.node_id != self._own_id)
 
     # Cluster state
 
