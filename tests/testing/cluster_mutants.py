@@ -1,4 +1,4 @@
-"""Mutants of async replication and rebalancing."""
+"""Mutants of async replication and rebalancing, and of the rules for serving and confirming."""
 
 from __future__ import annotations
 
@@ -8,11 +8,17 @@ from unittest.mock import patch
 from twisted.internet.defer import succeed
 
 from hypercache.changes import message_builder
+from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.busy_connections import BusyConnections
+from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.cluster_state import ring_actions
+from hypercache.limits import WAIT_RESPONSE_SECONDS
+from hypercache.proxy.any_node import AnyNode
+from hypercache.proxy.stall_monitor import StallMonitor
+from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
@@ -24,8 +30,14 @@ from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.replication.sync.repair import Repair
 from hypercache.replication.sync.stale_writes import StaleWrites
+from hypercache.replication.wait import ReplicaAcks
+from hypercache.replication.write_history import WriteHistory
 from hypercache.resp.commands.cluster import shard_queries
+from hypercache.resp.state.admission import CommandAdmission
+from hypercache.resp.wait import service as wait_service
+from hypercache.resp.wait.queries import Queries
 from hypercache.roles.wiring.routing import RoutingWiring
+from hypercache.serving import Serving, Verdict
 from hypercache.slots import SLOTS
 from hypercache.store import Store
 from hypercache.store.tombstones import Tombstones
@@ -180,3 +192,85 @@ def a_stop_does_not_hand_the_slots_over() -> list[Any]:
 @mutant
 def feature_gates_ignore_a_new_level() -> list[Any]:
     return [patch.object(FeatureGate, "update", lambda self, state: None)]
+
+
+@mutant
+def a_separate_wait_covers_only_its_own_writes() -> list[Any]:
+    real = wait_service.WaitService.count_if_known
+
+    def count_if_known(self: wait_service.WaitService, session: Any, *given: Any) -> int | None:
+        session.writes.is_pipelined = bool(session.writes.unconfirmed)
+        return real(self, session, *given)
+
+    return [patch.object(wait_service.WaitService, "count_if_known", count_if_known)]
+
+
+@mutant
+def a_repeated_query_waits_for_newer_writes() -> list[Any]:
+    briefly = patch.object(wait_service, "WAIT_REPEATED_RESPONSE_SECONDS", WAIT_RESPONSE_SECONDS)
+    return [briefly, patch.object(ReplicaAcks, "_capture", lambda self, token: self._send_changes())]
+
+
+@mutant
+def writes_on_a_failed_node_count_as_lost() -> list[Any]:
+    return [patch.object(Queries, "have_survived", lambda self, store, writes, done: done(False))]
+
+
+@mutant
+def writes_on_a_failed_node_count_as_replicated() -> list[Any]:
+    return [patch.object(Queries, "have_survived", lambda self, store, writes, done: done(True))]
+
+
+@mutant
+def wait_orders_failures_by_the_wall_clock() -> list[Any]:
+    def next_event(self: WriteHistory, wall_ms: int) -> int:
+        self.now_ms = wall_ms + 1
+        return wall_ms
+
+    return [patch.object(WriteHistory, "_next_event", next_event)]
+
+
+@mutant
+def scripts_write_without_a_majority() -> list[Any]:
+    return [patch.object(CommandAdmission, "check_script_writes", lambda *given: None)]
+
+
+@mutant
+def a_command_runs_after_a_gap_in_its_link() -> list[Any]:
+    return [patch.object(LateRequests, "_after_gap", lambda self, link: None)]
+
+
+@mutant
+def a_resumed_node_proposes_old_commands() -> list[Any]:
+    proposes = patch.object(Serving, "decide_interrupted", lambda self, began: Verdict.SERVE)
+    return [proposes, *a_command_runs_after_a_gap_in_its_link()]
+
+
+@mutant
+def a_proxy_stays_with_a_node_that_is_cut_off() -> list[Any]:
+    real = AnyNode._resend
+
+    def resend(self: AnyNode, session: Any, tasks: Any, node: int) -> None:
+        real(self, session, tasks, 0)
+
+    return [patch.object(AnyNode, "members_changed", lambda self: None), patch.object(AnyNode, "_resend", resend)]
+
+
+@mutant
+def earlier_changes_wait_behind_a_script() -> list[Any]:
+    return [patch.object(RingReplicator, "send_before_script", lambda self: False)]
+
+
+@mutant
+def subscribe_is_confirmed_right_after_a_freeze() -> list[Any]:
+    return [patch.object(ClusterBarrier, "hold_while", lambda *given: None)]
+
+
+@mutant
+def a_proxy_does_not_notice_its_freeze() -> list[Any]:
+    return [patch.object(StallMonitor, "check", lambda self: None)]
+
+
+@mutant
+def quorum_replicas_check_stamps_against_the_wall_clock() -> list[Any]:
+    return [patch.object(QuorumReplica, "_latest_ms", lambda self: self._store.now_ms)]

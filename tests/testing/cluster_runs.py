@@ -27,6 +27,10 @@ def episode(work: str, fault: str) -> scenarios.ClusterScenarioMaker:
     return variant(scenarios.long_work, episodes=((work, fault),) * 3)
 
 
+def incident(name: str) -> scenarios.ClusterScenarioMaker:
+    return variant(scenarios.incidents, "cluster.forward_timeout=2", incidents=(name,) * 3)
+
+
 RUNS: Final = 16
 SLOW_MOVES: Final = only(every=0.3, weigh=3.0, drain=1.0, slow=4.0)
 SCENARIOS: Final = {
@@ -58,6 +62,22 @@ SCENARIOS: Final = {
     episode("large transaction", "stop"): ("a_stop_does_not_wait_for_large_changes",),
     episode("large transaction", "kill"): ("a_large_transaction_is_replicated_change_by_change",),
     episode("large transaction", "kill and restarts"): ("a_restart_forgets_the_failovers",),
+    variant(scenarios.waits, "cluster.sharding=on", faults=only(every=1.0, slow_link=1.0)): (
+        "a_separate_wait_covers_only_its_own_writes",
+    ),
+    variant(scenarios.waits, faults=only(every=1.0, clock_step=2.0, crash=1.0, slow_link=2.0, singly=True, durable=0.0)): (
+        "wait_orders_failures_by_the_wall_clock",
+    ),
+    incident("slow_link"): ("a_repeated_query_waits_for_newer_writes",),
+    incident("replicated_write"): ("writes_on_a_failed_node_count_as_lost",),
+    incident("lost_write"): ("writes_on_a_failed_node_count_as_replicated",),
+    incident("lock_in_partition"): ("scripts_write_without_a_majority",),
+    incident("cut_link"): ("a_command_runs_after_a_gap_in_its_link",),
+    incident("frozen_receiver"): ("a_resumed_node_proposes_old_commands",),
+    incident("proxy_in_partition"): ("a_proxy_stays_with_a_node_that_is_cut_off",),
+    incident("writes_before_script"): ("earlier_changes_wait_behind_a_script",),
+    incident("subscribe_after_freeze"): ("subscribe_is_confirmed_right_after_a_freeze", "a_proxy_does_not_notice_its_freeze"),
+    incident("clock_step"): ("quorum_replicas_check_stamps_against_the_wall_clock",),
 }
 
 

@@ -15,7 +15,8 @@ from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, ClusterFaults
 from hypercache.testing.cluster.keys import Write, WrittenKey
 from hypercache.testing.cluster.observed_data import ObservedData
-from hypercache.testing.cluster.scenarios import deaths
+from hypercache.testing.cluster.scenarios import cluster_scenario_of, deaths
+from hypercache.testing.cluster.serving.incidents import INCIDENTS
 from tests.harness.simulated import SimulatedCluster
 
 from .cluster_mutants import MUTANTS
@@ -47,6 +48,20 @@ def test_invariants_hold_through_two_faults_at_a_time(seed: int) -> None:
 @pytest.mark.parametrize(("seed", "seconds"), [(7, 25), (10, 250)], ids=["rolling upgrade", "long work"])
 def test_invariants_hold_through_graceful_stops(seed: int, seconds: int) -> None:
     run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", str(seconds))
+
+
+@pytest.mark.deterministic
+@pytest.mark.parametrize("seed", [8, 22, 36, 50])
+def test_wait_confirms_only_replicated_writes_and_ends_without_a_failure(seed: int) -> None:
+    assert cluster_scenario_of(seed).waits
+    run_module("hypercache.testing", "--cluster", "--seed", str(seed))
+
+
+@pytest.mark.deterministic
+@pytest.mark.parametrize("seed", [12, 26])
+def test_guarantees_hold_in_all_incidents(seed: int) -> None:
+    assert set(cluster_scenario_of(seed).incidents) == set(INCIDENTS)
+    run_module("hypercache.testing", "--cluster", "--seed", str(seed))
 
 
 @pytest.mark.deterministic

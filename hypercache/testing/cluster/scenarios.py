@@ -54,7 +54,7 @@ def cluster_scenario_of(seed: int) -> ClusterScenario:
     """Return the scenario for a seed."""
     makers = (
         *(moves, deaths, partitions, hurries, mixed, switches, transfers),
-        *(upgrades, deaths, partitions, long_work, mixed, switches, double_faults),
+        *(upgrades, waits, partitions, long_work, mixed, incidents, double_faults),
     )
     return makers[seed % len(makers)](seed)
 

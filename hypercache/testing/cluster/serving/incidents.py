@@ -190,6 +190,11 @@ class Incidents(Episodes):
         """Return whether the first write has failed."""
         world = self._world
         self._describe(f"{store} store, from {entry.name} to {receiver.name}")
+        if entry.number in world.hosts and not freezes:
+            # The model of the log uses no relay, so its leader must reach both ends of the link.
+            (third,) = world.hosts.keys() - {entry.number, receiver.number}
+            world.log.transfer(world.log.members[world.log.leader], third)
+            self._recover()
         self._insist(entry, store, b"SET", key, b"0")
         with closing(self._connect(entry, store)) as client:
             if freezes:
