@@ -9,7 +9,6 @@ from zope.interface import implementer
 
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
-from hypercache.levels import RAFT
 from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB, REPLY_DELAY_MS
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
@@ -149,7 +148,7 @@ class CommandHandler(CommandFastPath):
 
     def _refusal(self, store: StoreLike) -> str:
         """Return why the sender must take a store's commands to another node; empty if it need not."""
-        return self._serving.decide(StoreKind.RAFT, Request.FORWARDED).text if store.level == RAFT else ""
+        return self._serving.decide(StoreKind.RAFT, Request.FORWARDED).text if store.log is not None else ""
 
     def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
         runner = self._idle.pop() if self._idle else _CommandRunner(self)

@@ -144,3 +144,8 @@ def test_wait_counts_a_replica_again_although_the_ring_changed_during_its_resync
     cluster.resume(2)
     cluster.wait(lambda: not cluster.state.plan and not replication.anti_entropy.jobs)
     assert cluster.ask(1, "WAIT", 2, 3000) == 2
+
+
+def test_waitaof_on_a_raft_store_reports_its_majority(cluster: SimulatedCluster) -> None:
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft") == b"OK"
+    assert cluster.client(2, "jobs").ask("WAITAOF", 1, 1, 0) == [1, 1]

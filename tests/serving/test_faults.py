@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from hypercache.limits import SCRIPT_SENDS_BURST_COUNT
+from hypercache.serving import Event
 from tests.harness.simulated import SimulatedCluster
 
 LOCK = "return redis.call('SET', KEYS[1], ARGV[1], 'NX') and 1 or 0"
@@ -117,6 +120,23 @@ def test_a_write_does_not_run_after_a_pause_that_has_outlasted_its_timeout():
     assert isinstance(cluster.ask(1, "SET", key, 1), Exception)
     cluster.run(6.0)
     assert cluster.ask(1, "GET", key) is None
+
+
+# Raft stores behind a proxy
+
+
+@pytest.mark.parametrize(("event", "reason"), [(Event.STOPPING, "it is stopping"), (Event.CUT_OFF, "a majority of the voters")])
+def test_a_proxy_takes_raft_commands_to_a_node_that_does_not_refuse_them(event, reason):
+    cluster = SimulatedCluster(3)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft") == b"OK"
+    client = cluster.client(cluster.add_proxy(), "jobs")
+    replies = []
+    for number in (1, 2, 3):
+        replies.append(client.ask("INCR", "k"))
+        cluster.node(number).sharding.serving.record(event, 0.0)
+        cluster.node(number).sharding.suspects_changed = lambda _: None
+    assert replies == [1, 2, 3]
+    assert re.match(f"CLUSTERDOWN node . does not serve the store: .*{reason}", str(client.ask("INCR", "k")))
 
 
 # Changes before a script

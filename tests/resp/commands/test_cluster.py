@@ -10,9 +10,9 @@ import hiredis
 import pytest
 from twisted.internet.task import Clock
 
+from hypercache.resp.topology import TopologyLink, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.resp.wait.progress import Copies
 from hypercache.resp.wait.service import WaitService
-from hypercache.resp.topology import TopologyLink, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import EngineClient
 from tests.resp.topologies import FixedTopology

@@ -97,7 +97,7 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
     timeout_ms = _parse_timeout(args[3])
     server, store = session.server, session.store
     copies = server.cluster.copies
-    if copies is not None and store.level == RAFT:
+    if copies is not None and (store.log is not None or store.level == RAFT):
         # A majority has synced each write before its reply.
         return Copies(1, copies.written.guaranteed_replicas(store) or 0).encode()
     if local and not has_log(server) and not (server.router is not None and server.router.relays):
