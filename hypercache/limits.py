@@ -95,6 +95,8 @@ HEALTH_LAG_SECONDS: Final = 5.0
 HEALTH_CLOCK_OFFSET_SECONDS: Final = 1.0
 HEALTH_EXPIRY_SECONDS: Final = 14 * 86_400.0
 HEALTH_MEMORY_SHARE: Final = 0.95
+# A reason not to serve that ends by itself, as after a stall or during an election, is only a notice for this long.
+HEALTH_REASON_SECONDS: Final = 3.0
 # A longer request body closes its connection to the admin port.
 ADMIN_BODY_MAX_BYTES: Final = 64 * KIB
 # The dashboard. One more login ends the oldest, and one more concurrent request is refused.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.admin.health import NOTICE, WARNING, member_name
+from hypercache.admin.health import NOTICE, WARNING, member_name, serving_of
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.limits import (
     CLIENTS_MAX_COUNT,
@@ -17,7 +18,7 @@ from hypercache.limits import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from hypercache.admin.health import Reason
 
@@ -38,12 +39,16 @@ SHARED_SETTINGS: Final = (
 """The settings that cache nodes report, because they should be the same on all of them. None is a secret."""
 
 _DAY_SECONDS: Final = 86_400
+_PARTITION_RISK: Final = "that suits a cache, but a lock (SET NX) can get two owners, and a job can run twice"
+_ONE_PRIMARY_ADVICE: Final = "run HYPERCACHE.STORE SET <store> SHARDING off, or use a store of level quorum or raft"
+_PAIR_ADVICE: Final = 'add a third node, or set cluster.on_partition = "refuse"'
 
 
 def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
     """Yield the findings."""
     nodes = [each for each in cluster["members"] if each["type"] == "cache"]
     yield from _placement(cluster, nodes)
+    yield from _partitions(nodes)
     yield from _unsharded_by_backup(cluster)
     yield from _differing_settings([each for each in nodes if each["report"]])
     for member in cluster["members"]:
@@ -71,6 +76,32 @@ def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator
                 f"store {store['name']} is unsharded, so it uses only {store['nodes']} of {len(holders)} nodes",
                 "keep data that needs no cross-slot commands in another store",
             )
+
+
+def _partitions(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Name the stores that a node serves while it is cut off from the majority."""
+    reports = list(filter(None, map(serving_of, nodes)))
+    stores = {name for each in reports for name in each["accepts_writes_alone"]}
+    if len(nodes) < 2 or not stores:
+        return
+    text = f"both sides of a network partition accept writes to these stores: {_store_list(stores)}"
+    # A node without a report may run release 0.4.0, which refuses no script.
+    scripted = stores.intersection(*(serving_of(each).get("refuses_scripts_alone", ()) for each in nodes))
+    if scripted:
+        text += f"; in {_store_list(scripted)}, scripts can write only on the side of the majority"
+    yield NOTICE, text, f"{_PARTITION_RISK}. For locks and queues, {_PAIR_ADVICE if len(nodes) == 2 else _ONE_PRIMARY_ADVICE}"
+
+
+def _store_list(names: Iterable[str]) -> str:
+    """List the numbered stores, with ranges such as ``db1 to db15``, and then the named ones."""
+    ordered = sorted(names, key=lambda name: (name != "default", not is_numbered(name), len(name) * is_numbered(name), name))
+
+    def range_of(item: tuple[int, str]) -> int | str:
+        index, name = item
+        return int(name[2:]) - index if name != "default" and is_numbered(name) else name
+
+    ranges = ([name for _, name in group] for _, group in groupby(enumerate(ordered), range_of))
+    return ", ".join(f"{each[0]} to {each[-1]}" if len(each) > 2 else ", ".join(each) for each in ranges)
 
 
 def _unsharded_by_backup(cluster: dict[str, Any]) -> Iterator[Reason]:

@@ -9,7 +9,9 @@ from hypercache.limits import (
     HEALTH_EXPIRY_SECONDS,
     HEALTH_LAG_SECONDS,
     HEALTH_MEMORY_SHARE,
+    HEALTH_REASON_SECONDS,
 )
+from hypercache.serving.reasons import CLOCK_AHEAD, CUT_OFF, DUPLICATE, DUPLICATE_MEMBER, ELECTION_OVERDUE, FORKED
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -23,6 +25,17 @@ _NO_MAJORITY_ADVICE: Final = (
     "if hypercache recover has been run on another node, empty this node's data directory and join that node. Otherwise start "
     "the missing voters, or restore the network between them; if they are lost for good, run hypercache recover on one survivor"
 )
+_VOTERS_ADVICE: Final = "check the network between the voters, and their logs"
+_DUPLICATE_ADVICE: Final = "stop this process; to add it as another node, empty its data directory first"
+_FAULT_ADVICE: Final = {
+    FORKED.name: "stop it, empty its data directory, and start it with --join",
+    DUPLICATE.name: _DUPLICATE_ADVICE,
+    DUPLICATE_MEMBER.name: _DUPLICATE_ADVICE,
+    CLOCK_AHEAD.name: "synchronize the clocks with NTP",
+    CUT_OFF.name: "start the missing voters, or restore the network between them",
+    ELECTION_OVERDUE.name: _VOTERS_ADVICE,
+}
+"""For the reasons of `Serving` that a healthy node never has. It has the others briefly."""
 
 Reason = tuple[str, str, str]
 """The severity, what is wrong, and what to do."""
@@ -32,7 +45,9 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     """Return the verdict, which the most severe reason determines, and the reasons in order of severity."""
     # A member that is not up often explains the state of the others.
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
-    reasons = [*_cluster_reasons(cluster), *(reason for member in members for reason in _member_reasons(member))]
+    reasons = list(_cluster_reasons(cluster))
+    for member in members:
+        reasons += [*_member_reasons(member), *_serving_reasons(member)]
     recovered = [member_name(member) for member in members if member["id"] in cluster.get("recovered", ())]
     if recovered and not cluster["majority"]:
         # Starting the other former members would revive the old cluster beside the new one.
@@ -58,7 +73,7 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
             _NO_MAJORITY_ADVICE,
         )
     elif not cluster["leader"] and cluster["node"]["role"] not in ("proxy", "storage"):
-        yield CRITICAL, "the cluster has no leader", "check the network between the voters, and their logs"
+        yield CRITICAL, "the cluster has no leader", _VOTERS_ADVICE
     unserved = min((report["slots"]["unserved"] for report in reports if "slots" in report), default=0)
     if unserved:
         yield CRITICAL, f"{unserved:,} slots have no primary", "start the nodes that are down"
@@ -105,7 +120,7 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         elif member["report_error"] == "earlier release":
             yield NOTICE, f"{name} runs an earlier release, which sends no report", "finish the rolling upgrade"
         return
-    if report["not_ready"] and state == "up":
+    if report["not_ready"] and state == "up" and all(each["text"] != report["not_ready"] for each in _reasons_of(member)):
         yield WARNING, f"{name} is not ready: {report['not_ready']}", "see its log"
     if report.get("raft", {}).get("disk_full"):
         yield WARNING, f"the disk of {name} is full", "free or add space in node.data_dir"
@@ -137,6 +152,31 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         if remaining < HEALTH_EXPIRY_SECONDS:
             when = f"expires within {remaining // _DAY_SECONDS + 1:.0f} d" if remaining > 0 else "has expired"
             yield WARNING, f"{credential} of {name} {when}", "renew it (docs/guide/security.md) before connections are refused"
+
+
+def _serving_reasons(member: dict[str, Any]) -> Iterator[Reason]:
+    """Yield why a node holds or refuses requests, with the texts of its error replies and probes."""
+    by_text: dict[str, list[dict[str, Any]]] = {}
+    for each in _reasons_of(member):
+        by_text.setdefault(each["text"], []).append(each)
+    for text, reasons in by_text.items():
+        line = f"{member_name(member)}{' is not ready' if text == member['report']['not_ready'] else ''}: {text}"
+        if advice := _FAULT_ADVICE.get(reasons[0]["name"]):
+            yield WARNING, line, advice
+        elif any(each["seconds"] >= HEALTH_REASON_SECONDS for each in reasons):
+            yield WARNING, line, "see its log"
+        else:
+            yield NOTICE, line, "this normally ends within seconds; check again"
+
+
+def _reasons_of(member: dict[str, Any]) -> list[dict[str, Any]]:
+    reasons: list[dict[str, Any]] = serving_of(member).get("reasons", [])
+    return reasons
+
+
+def serving_of(member: dict[str, Any]) -> dict[str, Any]:
+    """Return a member's `serving_report`. It is empty for proxies, storage nodes, and release 0.4.0 or earlier."""
+    return (member["report"] or {}).get("serving") or {}
 
 
 def member_name(member: dict[str, Any]) -> str:

@@ -50,6 +50,7 @@ class NodeService(Role):
             clients=self.clients,
             placement=partial(slot_placement, sharding.ring, lambda: control.state, lambda: control.leader),
             events=self._events,
+            serving=sharding.serving_report,
         )
         self.admin = self.admin_port.resource
         parts.cluster.consensus.observers.subscribe(self._events.state_changed)

@@ -49,6 +49,7 @@ def test_doctor_drain_and_remove_on_three_nodes(start_node):
     assert result.exit_code == 4
     assert "the 3 copies of each key are in only 1 zone" in texts
     assert any(text.startswith("cluster.on_partition differs: ") for text in texts)
+    assert any(text.startswith("both sides of a network partition accept writes to these stores: default") for text in texts)
 
     refused = run("node", "drain", "c", url)
     assert (refused.exit_code, "falls from 3 to 2; add a node first, or pass --yes" in refused.output) == (1, True)

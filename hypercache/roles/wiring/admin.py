@@ -57,7 +57,8 @@ class AdminWiring:
     """The admin port of any role.
 
     ``stats`` returns the role's own sections of `/stats`, and ``status`` the data of `/status`. ``clients`` and ``placement``
-    (`slot_placement`) are None for a role without clients. ``events`` is None for one without an event log.
+    (`slot_placement`) are None for a role without clients. ``events`` is None for one without an event log, and ``serving``
+    (`serving_report`) for one without stores.
     """
 
     def __init__(
@@ -71,11 +72,13 @@ class AdminWiring:
         clients: ClientFactory | None = None,
         placement: Callable[[str, int], tuple[int, tuple[int, ...]]] | None = None,
         events: EventLog | None = None,
+        serving: Callable[[], dict[str, Any]] | None = None,
     ) -> None:
         self._context = context
         self._cluster_port = cluster_port
         self._role_stats = stats
         self._status = status
+        self._serving = serving
         self._server = server = None if clients is None else clients.server
         self._started = context.reactor.seconds()
         self.history = TrafficHistory(Traffic if server is None else lambda: traffic_counters(server), time.time)
@@ -164,6 +167,7 @@ class AdminWiring:
             "uptime_seconds": int(self._context.reactor.seconds() - self._started),
             "cpu_seconds": round(time.process_time(), 3),
             "not_ready": self.resource.not_ready(),
+            "serving": self._serving and self._serving(),
             "limits": {"open_files": open_files_limit(), "max_clients": clients.limits.max_clients if server else 0},
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.fences.gates import gate_slots
@@ -14,6 +15,8 @@ from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
+from hypercache.levels import ASYNC
+from hypercache.limits import STORES_MAX_COUNT
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -26,6 +29,7 @@ from hypercache.ring import View
 from hypercache.roles.process.tuning import report_failure
 from hypercache.serving import Event, Serving
 from hypercache.serving.reasons import CUT_OFF
+from hypercache.store import store_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -194,6 +198,14 @@ class ShardingWiring(DataPlane):
         """Return why this node is not ready; empty if it is."""
         self.keyspace.before_advance()
         return self._probes.not_ready_reason(has_leader=has_leader)
+
+    def serving_report(self) -> dict[str, Any]:
+        """Return what `serving` decides, for `/cluster`."""
+        keyspace = self.keyspace
+        # A numbered store is created at its first use.
+        names = [store_name(index) for index in range(min(keyspace.databases, STORES_MAX_COUNT)) if index not in keyspace.mapped]
+        names += [name for name, store in keyspace.stores.items() if store.level == ASYNC]
+        return serving_report(self.serving, {name: self.ring.kind_of(name) for name in names}, self._reactor.seconds())
 
     def no_quorum_reason(self, *, has_leader: bool) -> str:
         """Return why SENTINEL CKQUORUM fails even if a majority is reachable; empty if it does not."""
