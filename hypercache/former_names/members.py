@@ -390,6 +390,7 @@ RENAMED: Final = {
         "KnownIdentity": "testing.cluster.machine:MemoryIdentity",
         "MemoryIdentity": "testing.cluster.machine:MemoryIdentity",
     },
+    "testing.cluster.node": {"Connection": "testing.cluster.connection:Connection"},
     "testing.cluster.observed_data": {"Held": "Version", "Holdings": "ObservedData"},
     "testing.cluster.raft_log": {"AgreedLog": "SimulatedLog", "Seat": "GroupMember"},
     "testing.cluster.wires": {"End": "ConnectionEnd"},
