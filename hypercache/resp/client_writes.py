@@ -69,6 +69,7 @@ class ClientWrites:
     __slots__ = (
         "_followed_ms",
         "_history",
+        "_previous",
         "began_ms",
         "copies",
         "doubtful",
@@ -92,6 +93,7 @@ class ClientWrites:
         self.unconfirmed: dict[str, dict[int, int]] = {}
         self.interrupted: dict[str, list[InterruptedWrites]] = {}
         self.doubtful: tuple[str, ...] = ()
+        self._previous: dict[int, int | None] = {}  # by node, its entry in `unconfirmed` before the last call of `wrote`
 
     # Writes
 
@@ -107,9 +109,19 @@ class ClientWrites:
         if self.doubtful:
             self._end_doubt(store)
         try:
-            self.unconfirmed[store][node] = NO_POSITION
+            nodes = self.unconfirmed[store]
         except KeyError:
-            self.unconfirmed[store] = {node: NO_POSITION}
+            nodes = self.unconfirmed[store] = {}
+        self._previous[node] = nodes.get(node)
+        nodes[node] = NO_POSITION
+
+    def did_not_run(self, store: str, node: int) -> None:
+        """Record that the last writes for another node were not sent or were refused, so that its failure cannot lose them."""
+        nodes, previous = self.unconfirmed.get(store, {}), self._previous.pop(node, NO_POSITION)
+        if previous is None:
+            nodes.pop(node, None)
+        elif node in nodes:
+            nodes[node] = previous
 
     def wrote_earlier(self, store: str, position: int) -> None:
         """Record writes that the compiled core has run here. They precede all failures that `follow_failures` has not seen."""

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from hypercache.core import COMPILED
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
-from hypercache.routing.forwarding import CommandTask, ask_positions, refuse
+from hypercache.routing.forwarding import CommandTask, ask_positions, did_not_run, refuse
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.wire.messages import Command, CommandReply
 
@@ -72,7 +72,9 @@ class Bundles:
                 forwarding.sent += count
                 return
         for forwarded_batch in bundle.untaken():
-            forwarding.send(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline))
+            tasks = _tasks(forwarded_batch, bundle.deadline)
+            did_not_run(bundle.node, forwarded_batch.session, tasks)
+            forwarding.send(bundle.node, forwarded_batch.session, tasks)
 
     def _remember(self, node: int, conn: Sender | None) -> None:
         """Cache the compiled connection for a node's next bundles, and drop those of closed links."""

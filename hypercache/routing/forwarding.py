@@ -212,7 +212,7 @@ class Forwarding:
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
-        writes = not all("readonly" in task.entry.flags for task in tasks)
+        writes = _may_write(tasks)
         if writes:
             session.writes.wrote(session.store.name, node)
             flags |= ask_positions(link)
@@ -233,8 +233,10 @@ class Forwarding:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
             (link.kept if retain else link).ask(message, on_response, timeout=self._timeout + first.timeout, extension=extension)
         except MessageTooLargeError as exc:
+            did_not_run(node, session, tasks)
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):
+            did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
         else:
             self.count(count, size)
@@ -281,6 +283,7 @@ class Forwarding:
         if isinstance(response, wire.CommandReply):
             self._handle_replies(node, session, tasks, response.replies)
         elif isinstance(response, BusyError) or (isinstance(response, RefusedError) and response.code in _NOT_RUN):
+            did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
         else:
             self._handle_unknown_outcome(node, session, tasks, response)
@@ -336,6 +339,16 @@ class Forwarding:
         """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
+
+
+def did_not_run(node: int, session: Session, tasks: Sequence[CommandTask]) -> None:
+    """Tell a client's session that a node has not run the tasks that were meant for it."""
+    if _may_write(tasks):
+        session.writes.did_not_run(session.store.name, node)
+
+
+def _may_write(tasks: Sequence[CommandTask]) -> bool:
+    return not all("readonly" in task.entry.flags for task in tasks)
 
 
 def ask_positions(link: PeerLink) -> int:

@@ -109,6 +109,22 @@ def test_a_write_after_a_restart_does_not_hide_the_fate_of_an_earlier_one(is_los
     assert "may be lost" in str(reply) if is_lost else reply == 2
 
 
+@pytest.mark.parametrize("through_proxy", [False, True])
+@pytest.mark.parametrize("earlier", ["none", "replicated", "lost"])
+def test_a_write_that_waits_for_a_failover_does_not_count_as_one_on_the_failed_node(earlier, through_proxy):
+    cluster = steady_cluster()
+    client, key = cluster.client(cluster.add_proxy() if through_proxy else 1), cluster.key_of(3)
+    if earlier == "lost":
+        withhold_from_replicas(cluster, 3)
+    assert earlier == "none" or client.ask("SET", b"{%b}earlier" % key, 1) == b"OK"
+    cluster.run(0.01)
+    cluster.kill(3)
+    cluster.run(0.02)
+    assert [client.ask("SET", key, 1), client.ask("WAIT", 1, 500)] == [b"OK", 0]
+    reply = client.ask("WAIT", 1, 500)
+    assert "may be lost" in str(reply) if earlier == "lost" else reply == 1
+
+
 def test_a_repeated_wait_confirms_the_writes_of_a_node_that_has_stopped_gracefully():
     cluster = steady_cluster()
     client = cluster.client(1)
