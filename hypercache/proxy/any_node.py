@@ -56,12 +56,12 @@ class _AnyNodeForwarding(Forwarding):
 
 
 def _before_no_leader(data: bytes, count: int) -> list[bytes] | None:
-    """If the last of ``count`` commands found no leader, return the replies before them. Repeating others would reorder writes."""
+    """If the last commands that ran found no leader, return the replies before them. Repeating others would reorder writes."""
     try:
         replies = split_all_replies(data) if data.endswith(_NO_LEADER) else []
     except MalformedMessageError:
         return None
-    if len(replies) != count or replies[-1] != _NO_LEADER:
+    if not 0 < len(replies) <= count or replies[-1] != _NO_LEADER:
         return None
     while replies and replies[-1] == _NO_LEADER:
         replies.pop()

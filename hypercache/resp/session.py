@@ -52,6 +52,7 @@ class Session:
         "hold_output",
         "holds",
         "import_source",
+        "interruption",
         "is_disconnected",
         "keyspace",
         "last_command",
@@ -113,6 +114,8 @@ class Session:
         self.nesting = 0  # the depth, if the commands come from a plug-in's command; that cannot follow redirects
         self.current_request: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
         self.origin_link: object | None = None  # for a forwarded session, the link to the originating node
+        # Returns the error for the further steps of forwarded commands, if their sender may have given them up; otherwise empty.
+        self.interruption: Callable[[], str] = str
         # For scripts on a Raft store, the draft that receives their writes; None if commands change the store directly.
         self.draft: Draft | None = None
         self.seen = 0  # the last shared read that started before this client's last reply was sent (`hypercache.proxy.reads`)

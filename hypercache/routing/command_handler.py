@@ -10,6 +10,7 @@ from zope.interface import implementer
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB, REPLY_DELAY_MS
+from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
@@ -150,6 +151,16 @@ class CommandHandler(CommandFastPath):
         """Return why the sender must take a store's commands to another node; empty if it need not."""
         return self._serving.decide(StoreKind.RAFT, Request.FORWARDED).text if store.log is not None else ""
 
+    def watch_interruptions(self) -> Callable[[], str]:
+        """Return the `Session.interruption` for commands on a raft store that begin now. A proxy repeats them after its error."""
+        began = self._clock.seconds()
+
+        def interruption() -> str:
+            self._server.keyspace.before_advance()
+            return NO_LEADER if self._serving.is_interrupted(began) else ""
+
+        return interruption
+
     def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
         runner = self._idle.pop() if self._idle else _CommandRunner(self)
         session = runner.session
@@ -197,6 +208,7 @@ class _CommandRunner:
     """Runs the commands of one message at a time."""
 
     __slots__ = (
+        "_is_cut_short",
         "_is_paused",
         "_max_response",
         "_parser",
@@ -218,12 +230,12 @@ class _CommandRunner:
         self._since_ms = 0  # when the commands began, in Unix milliseconds
         self._max_response = 0
         self._waiting: Deferred[Any] | None = None
-        self._serving = self._is_paused = False
+        self._serving = self._is_paused = self._is_cut_short = False
 
     @property
     def clean(self) -> bool:
         """Whether no state is left from the last message."""
-        return not (self.session.closing or self.engine.stalled or self.engine.buffered_bytes)
+        return not (self._is_cut_short or self.session.closing or self.engine.stalled or self.engine.buffered_bytes)
 
     def serve(self, commands: bytes) -> CommandReply | Deferred[CommandReply]:
         """Run commands, and return their replies or a Deferred for them."""
@@ -259,6 +271,8 @@ class _CommandRunner:
             return self._respond(CommandReply(replies))
         self._replies = []
         self._size = 0
+        if self.session.store.log is not None:
+            self.session.interruption = self.handler.watch_interruptions()
         self._run(replies)
         if self._is_done:
             return self._finish()
@@ -286,6 +300,10 @@ class _CommandRunner:
             waiting, self._waiting = self._waiting, None
             maybeDeferred(self._finish if self._size else lambda: _LATE).chainDeferred(waiting)
             return
+        if self.session.interruption():
+            # The same for the commands behind those that have waited for the log.
+            self._is_cut_short = True
+            self.engine.finish()
         self._serving = True
         self._run(self.engine.feed(b"", self.handler.now_ms()))
         if self._is_done:
@@ -297,7 +315,7 @@ class _CommandRunner:
         link: Any = self.session.origin_link
         server = self.session.server
         is_overdue = bool(server.admission.pause_until_ms) and self.handler.now_ms() - self._since_ms > self.handler.pause_max_ms
-        return is_overdue or (link is not None and link.ended)
+        return is_overdue or (link is not None and link.ended) or bool(self.session.interruption())
 
     @property
     def _is_done(self) -> bool:
@@ -318,6 +336,7 @@ class _CommandRunner:
     def _finish(self) -> CommandReply | Deferred[Any]:
         reply = CommandReply(b"".join(self._replies))
         self._replies = []
+        self.session.interruption = str
         if self._size > LARGE_REPLY_BYTES:
             self.handler.reply_budget.spent(self._size)
         return self._respond(reply)

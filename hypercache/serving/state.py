@@ -88,13 +88,17 @@ class Serving:
         """Return whether some reason holds a request, even if another one refuses it."""
         return bool(self._causes) and self._first(Verdict.HOLD, store, request) is not None
 
+    def is_interrupted(self, began: float) -> bool:
+        """Return whether this node has stalled or lost its majority since a request began."""
+        return self.last(Event.STALLED, Event.MAJORITY_SILENT) > began
+
     def decide_interrupted(self, began: float) -> Verdict:
         """Decide whether a request that began at a time may still be sent to the leader.
 
         After a stall or a lost majority, the request's sender may have given it up and sent later ones through another node. It has
         not if this node was never marked down, which is known once the view is confirmed.
         """
-        if self.last(Event.STALLED, Event.MAJORITY_SILENT) <= began:
+        if not self.is_interrupted(began):
             return Verdict.SERVE
         if self.last(Event.REPLACED, Event.CUT_OFF) >= began or self.is_set(CUT_OFF):
             return Verdict.REFUSE

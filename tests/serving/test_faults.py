@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from types import SimpleNamespace
 
 import pytest
+from twisted.internet.task import deferLater
 
 from hypercache.limits import SCRIPT_SENDS_BURST_COUNT
 from hypercache.serving import Event
@@ -137,6 +139,54 @@ def test_a_proxy_takes_raft_commands_to_a_node_that_does_not_refuse_them(event, 
         cluster.node(number).sharding.suspects_changed = lambda _: None
     assert replies == [1, 2, 3]
     assert re.match(f"CLUSTERDOWN node . does not serve the store: .*{reason}", str(client.ask("INCR", "k")))
+
+
+def freeze_during(*pipelines):
+    """Send each pipeline to a raft store through a proxy, and freeze the proxy's node while the first command waits for the log."""
+    cluster = SimulatedCluster(3)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft") == b"OK"
+    proxy = cluster.add_proxy()
+    assert cluster.client(proxy, "jobs").ask("SET", "k", 0) == b"OK"
+    # The simulated log would answer a frozen node. A real answer waits in the socket.
+    barrier = cluster.node(1).keyspace.named("jobs").log._gateway._read_barrier
+    barrier._log = SimpleNamespace(read=lambda: deferLater(barrier._clock, 0.05))
+    clients = [cluster.client(proxy, "jobs") for _ in pipelines]
+    replies = [client.send_all(*commands) for client, commands in zip(clients, pipelines, strict=True)]
+    cluster.run(0.02)
+    assert barrier.is_busy
+    cluster.pause(1)
+    return cluster, proxy, replies
+
+
+INCREMENT = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "k")
+WAITING_WRITES = {
+    "script": [[INCREMENT]],
+    "transaction": [[("MULTI",), INCREMENT, ("EXEC",)]],
+    "behind a read": [[("GET", "other"), ("INCR", "k")]],
+    "behind a script": [[("EVAL", "return 1", 0), ("INCR", "k")]],
+    "script behind one of its client": [[("EVAL", "return 1", 0), INCREMENT]],
+    "script behind one of another client": [[("EVAL", "return 1", 1, "k")], [INCREMENT]],
+}
+
+
+@pytest.mark.parametrize("kind", WAITING_WRITES)
+def test_a_raft_write_that_has_waited_in_a_frozen_node_does_not_follow_later_ones(kind):
+    cluster, proxy, _ = freeze_during(*WAITING_WRITES[kind])
+    cluster.run(7.0)
+    assert cluster.client(proxy, "jobs").ask("SET", "k", 10) == b"OK"
+    cluster.resume(1)
+    cluster.run(4.0)
+    assert cluster.client(proxy, "jobs").ask("GET", "k") == b"10"
+
+
+@pytest.mark.parametrize("kind", WAITING_WRITES)
+def test_a_raft_write_succeeds_once_after_a_short_freeze(kind):
+    cluster, proxy, replies = freeze_during(*WAITING_WRITES[kind])
+    cluster.run(1.1)
+    cluster.resume(1)
+    cluster.run(4.0)
+    assert replies[-1][-1] in (1, [1])
+    assert cluster.client(proxy, "jobs").ask("GET", "k") == b"1"
 
 
 # Changes before a script

@@ -218,7 +218,9 @@ def propose_if_unchanged(
     assert log is not None, "only Raft stores have proposals"
 
     def propose(log_marks: Mapping[bytes, bytes | None], on_reply: Callable[[bytes], None]) -> None:
-        if is_current():
+        if refusal := session.interruption():
+            done(error(refusal))
+        elif is_current():
             marks = {key: digest or log_marks.get(key) or store.content_mark(key) for key, digest in digests.items()}
             submit(session, batch_request(marks, keys, requests), on_reply, reservation)
         else:
