@@ -92,6 +92,21 @@ def test_a_replaced_primary_knows_whether_the_writes_of_its_own_client_have_surv
     assert "may be lost" in str(reply) if is_lost else reply == 2
 
 
+def test_a_repeated_wait_confirms_a_write_whose_pipelined_wait_got_no_acks():
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster.run(1.0)
+    primary = cluster.primary()
+    client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
+    cluster.partition(others, [primary], one_way=True)
+    replies = client.send_all(("SET", "key", 1), ("WAIT", 2, 0))
+    cluster.wait(lambda: cluster.primary() != primary)
+    cluster.heal()
+    cluster.run(6.0)
+    assert [replies.pop(0), replies.pop(0)] == [b"OK", 0]
+    cluster.wait(lambda: client.ask("WAIT", 2, 500) != 0, step=0.5)
+    assert client.ask("WAIT", 2, 500) == 2
+
+
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_write_after_a_restart_does_not_hide_the_fate_of_an_earlier_one(is_lost):
     cluster = steady_cluster()

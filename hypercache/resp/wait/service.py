@@ -135,6 +135,8 @@ class WaitService:
         """Bring a client's record of its writes up to date, for the selected store. It must precede `wait`."""
         writes, name = session.writes, session.store.name
         writes.follow_failures()
+        if writes.is_running_here:
+            writes.ended_here()
         if writes.store == name:
             return
         if writes.store:
