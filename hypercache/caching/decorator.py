@@ -73,7 +73,7 @@ def cached(
 
     Raises:
         ValueError: a time is out of range, ``tags`` or ``ignore`` names an unknown parameter, or the function's calls cannot be
-            told from those of others, as for a lambda or a method of an object without ``__cache_key__``.
+            told from those of others, as for a lambda.
     """
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from hashlib import blake2b
+from itertools import filterfalse
 from operator import itemgetter
 from string import Formatter
 from types import BuiltinMethodType, MethodType, MethodWrapperType, ModuleType
@@ -64,9 +65,11 @@ class CallKeys:
         if unknown:
             raise ValueError(f"{self.name} has no parameter {min(unknown)!r}")
         self._check_key_function()
-        self._instances = () if name else self._identifying_instances(function, instances)
+        self._instances, unkeyed = ((), ()) if name else self._split_instances(function, instances)
         self.origin: Final = (
-            origin_of_named(function, instances, self._ignored) if name else origin_of(function, self.name, key, instances.values())
+            origin_of_named(function, instances, self._ignored)
+            if name
+            else origin_of(function, self.name, key, instances.values(), unkeyed)
         )
         # Code that is given a function and its arguments may supply the first one, as a decorator does.
         positional = [each.name for each in parameters.values() if each.kind in POSITIONAL]
@@ -95,17 +98,11 @@ class CallKeys:
                     "put @cached below that decorator, or give its wrapper a __signature__"
                 )
 
-    def _identifying_instances(self, function: Any, instances: Mapping[str, object]) -> tuple[object, ...]:
-        """Return the objects of bound methods that belong in the keys. Raises ValueError if one cannot be identified."""
+    def _split_instances(self, function: Any, instances: Mapping[str, object]) -> tuple[tuple[object, ...], tuple[object, ...]]:
+        """Return the objects of bound methods that belong in the keys, and those that only the origin can distinguish."""
         named = find(function.__module__, function.__qualname__.rpartition(".")[0])
-        identifying = {name: each for name, each in instances.items() if name not in self._ignored and each is not named}
-        for name, each in identifying.items():
-            if not is_identifiable(each):
-                raise ValueError(
-                    f"{self.name} is bound to an object that has no name of its own; define __cache_key__, pass name= with "
-                    f"a name for this object, or pass ignore={name!r} if all objects give the same results"
-                )
-        return tuple(identifying.values())
+        relevant = [each for name, each in instances.items() if name not in self._ignored and each is not named]
+        return tuple(filter(is_identifiable, relevant)), tuple(filterfalse(is_identifiable, relevant))
 
     def key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the key of a call. It does not depend on whether an argument is positional, named or a default."""

@@ -173,12 +173,10 @@ def test_instance_of_a_bound_method_is_in_the_key(kind: Any, options: dict[str, 
     assert ann.get.key("/me") == bob.get.key("/me")
 
 
-def test_bound_method_of_an_object_without_a_key_is_refused(released: ModuleType) -> None:
+def test_bound_method_of_an_object_without_a_key_keeps_its_released_key(released: ModuleType) -> None:
     method = Api.get.__get__(object.__new__(Api))
-    for function in (method, passing(method), functools.cache(method), queue.Queue().get):
-        for decorator in (cached, cached_batch):
-            with pytest.raises(ValueError, match=r"define __cache_key__, pass name= .* ignore='self'"):
-                decorator(ttl=1)(function)
+    for function in (method, passing(method), functools.cache(method), queue.Queue().get, Api.get.__get__(Query(object()))):
+        assert cached(ttl=1)(function).key("/") == released.cached(ttl=1)(function).key("/")
     assert Api("ann", ignore="self").get.key("/") == released.cached(ttl=1)(method).key("/")
     assert Api("ann", name="ann").get.key("/") == released.cached(ttl=1, name="ann")(method).key("/")
 

@@ -258,3 +258,54 @@ def test_old_value_of_another_closure_does_not_replace_an_exception(client: redi
     client.expire(ann() and ann.key(), 100)
     with pytest.raises(KeyError):
         create("bob")()
+
+
+class Site:
+    def __init__(self, client: redis.Redis, held: Any, read: Any) -> None:
+        self.get = cached(client, ttl=60)(self.get)  # type: ignore[method-assign]
+        self.held, self.read = held, read
+
+    def get(self, path: str) -> str:
+        return f"{path} of {self.read(self.held)}"
+
+
+@pytest.mark.parametrize("captured", CAPTURED)
+def test_bound_methods_of_plain_objects_do_not_share_values(client: redis.Redis, captured: str) -> None:
+    hold, read = CAPTURED[captured]
+    ann, bob = Site(client, hold("ann"), read), Site(client, hold("bob"), read)
+    assert [each.get("/me") for each in (ann, ann, bob, ann)] == ["/me of ann", "/me of ann", "/me of bob", "/me of ann"]
+    assert (ann.get.cache_stats().hits, bob.get.invalidate("/me")) == (1, True)  # type: ignore[attr-defined]
+
+
+def test_objects_that_differ_only_after_their_first_calls_do_not_share_values(client: redis.Redis) -> None:
+    sites = {user: Site(client, "guest", str) for user in ("ann", "bob")}
+    for user, site in sites.items():
+        site.get("/login")
+        site.held = user
+    assert [each.get("/me") for each in sites.values()] == ["/me of ann", "/me of bob"]
+
+
+BOUND = """
+import io, sys, types, redis
+from hypercache.caching import cached
+client, runs = redis.Redis(port=int(sys.argv[1])), []
+
+class Api:
+    def __init__(self, user):
+        self.get = cached(client, ttl=600)(self.get)
+        self.session = types.SimpleNamespace(login=io.StringIO(user) if sys.argv[3] == "hidden" else user)
+
+    def get(self):
+        runs.append(1)
+        return self.session.login.getvalue() if sys.argv[3] == "hidden" else self.session.login
+
+print(Api(sys.argv[2]).get(), len(runs))
+"""
+
+
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize(("state", "second_runs"), [("plain", "0"), ("hidden", "1")])
+def test_processes_share_the_values_of_equal_objects_only(node: NodeProcess, tmp_path: Path, state: str, second_runs: str) -> None:
+    (tmp_path / "main.py").write_text(BOUND)
+    results = [python(tmp_path, "main.py", node.resp_port, user, state) for user in ("ann", "ann", "bob")]
+    assert results == [["ann", "1"], ["ann", second_runs], ["bob", "1"]]

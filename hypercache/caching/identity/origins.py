@@ -12,14 +12,15 @@ import os
 import pickle
 import threading
 import weakref
+from abc import ABC
 from argparse import Namespace
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
-from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, Final
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final, Generic
 
 from ..forking import ProcessState
 from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT
@@ -92,6 +93,30 @@ class _Outline:
         return f"{kind.__qualname__}{sorted(state.items())}"
 
 
+def _state_of(value: object, depth: int = 0) -> str:
+    """Return a text for all of an object's state. Raises TypeError if some of it cannot be read, such as a connection's."""
+    if (text := _canonical_or_none(value)) is not None:
+        return text
+    kind = type(value)
+    is_plain = kind in (SimpleNamespace, Namespace) or all(map(_is_application_class, kind.__mro__[:-1]))
+    if depth > ORIGIN_DEPTH_MAX_COUNT or kind is object or not is_plain or _is_proxy(value):
+        raise TypeError(f"a {kind.__qualname__} has hidden state")
+    return canonical([kind, {name: _state_of(each, depth + 1) for name, each in attributes(value).items()}])
+
+
+def _is_application_class(kind: type) -> bool:
+    """Return whether a class keeps its state in attributes. Those of the standard library or of an extension module may not."""
+    return kind in (ABC, Generic) or not (is_standard(kind) or isinstance(vars(kind).get("__new__"), BuiltinFunctionType))
+
+
+def _instance_text(value: object) -> str:
+    """Identify the object of a bound method by its state. If that is impossible, it shares values with no other object."""
+    try:
+        return _state_of(value)
+    except TypeError:
+        return os.urandom(_MARK_BYTES).hex()
+
+
 def _is_proxy(value: object) -> bool:
     """Return whether `isinstance` could make a lazy object load its target, which may not exist yet."""
     return any("__class__" in vars(base) for base in type(value).__mro__[:-1])
@@ -151,29 +176,33 @@ _names: Final = _Names()
 
 
 class Origin:
-    """What identifies a function besides its name. ``name`` is None if the application has chosen it."""
+    """The identity of a function besides its name.
 
-    def __init__(self, name: str | None, text: str, outline: _Outline, *, is_ordinary: bool, function: Any = None) -> None:
+    Args:
+        name: None if the application has chosen it.
+        text: the description, as far as it is known when the function is decorated.
+        outline: has produced that description.
+        is_ordinary: whether no other process is expected to have another function of this name.
+        late: returns the rest of the description at the first call, because it depends on what is assigned later.
+    """
+
+    def __init__(
+        self, name: str | None, text: str, outline: _Outline, *, is_ordinary: bool, late: Callable[[], str] | None = None
+    ) -> None:
         self.mark = b""
         self._name = name
-        self._is_ordinary = is_ordinary  # no other process is expected to have another function of this name
-        assigned = closure_of(function) if type(function) is FunctionType else None
-        late = (
-            []
-            if assigned is None
-            else [each for each in function.__code__.co_freevars if each not in assigned and each != "__class__"]
-        )
-        self._pending: tuple[str, _Outline, Any, list[str]] | None = text, outline, function, late
-        if not late:
+        self._is_ordinary = is_ordinary
+        self._pending: tuple[str, _Outline, Callable[[], str] | None] | None = text, outline, late
+        if late is None:
             self.settle()
 
     def settle(self) -> None:
-        """Derive the mark. This waits for the first call if the function uses variables that are assigned after its definition."""
+        """Derive the mark, unless that has been done."""
         with _names.lock:
             if self._pending is None:
                 return
-            text, outline, function, late = self._pending
-            text += "".join(outline.of(closure_of(function).get(each)) for each in late)
+            text, outline, late = self._pending
+            text += "" if late is None else late()
             mark = blake2b(text.encode(errors="backslashreplace"), digest_size=_MARK_BYTES).digest()
             self._peers = peers = _Name(mark)
             if self._name is not None:
@@ -206,8 +235,11 @@ def allows_trailer(serializer: object) -> bool:
     return serializer is pickle or serializer is json
 
 
-def origin_of(function: Any, name: str, key: object, instances: Collection[object]) -> Origin:
-    """Return the origin of a function that is named after its definition. ``instances`` are in its keys, or ignored."""
+def origin_of(function: Any, name: str, key: object, instances: Collection[object], unkeyed: Collection[object]) -> Origin:
+    """Return the origin of a function that is named after its definition.
+
+    It is bound to ``instances``. They are in its keys or ignored, except for the ``unkeyed`` ones.
+    """
     chain = layers(function)
     outline, inner = _Outline([*chain, *instances]), chain[-1]
     text = "".join(map(outline.of_callable, chain)) + (_source(key.__code__) if type(key) is FunctionType else "")
@@ -216,12 +248,20 @@ def origin_of(function: Any, name: str, key: object, instances: Collection[objec
     is_local = module in ("__main__", "__mp_main__") or "." not in module or module.partition(".")[0] in _COMMON_PACKAGES
     if is_local and path is not None:
         text += os.path.realpath(path)
-    is_closure = type(inner) is FunctionType and bool(set(inner.__code__.co_freevars) - {"__class__"})
+    captured = [each for each in inner.__code__.co_freevars if each != "__class__"] if type(inner) is FunctionType else []
+    unassigned = [each for each in captured if each not in closure_of(inner)]
     # A decorator runs once, before its function is assigned. Later, a function may be wrapped for each tenant.
     defined = find(module, function.__qualname__)
     is_rewrapped = any(each is defined for each in chain[1:]) and not (len(chain) == 2 and type(function) is MethodType)
-    is_ordinary = not (is_local or is_closure or is_rewrapped or (len(chain) > 1 and "<locals>" in function.__qualname__))
-    return Origin(name, text, outline, is_ordinary=is_ordinary, function=inner)
+    is_ordinary = not (is_local or captured or unkeyed or is_rewrapped or (len(chain) > 1 and "<locals>" in function.__qualname__))
+
+    # Objects that are equal at their first calls may differ later, for example after a login.
+    outline.opaque += unkeyed
+
+    def late() -> str:
+        return "".join([*(outline.of(closure_of(inner).get(each)) for each in unassigned), *map(_instance_text, unkeyed)])
+
+    return Origin(name, text, outline, is_ordinary=is_ordinary, late=late if unassigned or unkeyed else None)
 
 
 def origin_of_named(function: Any, instances: Mapping[str, object], ignored: Collection[str]) -> Origin | None:

@@ -123,9 +123,13 @@ def _standard_base(kind: type) -> Any:
 
 
 def is_identifiable(value: object) -> bool:
-    """Return whether a key can be derived from an object of this type."""
-    kinds = (Enum, type, AbstractSet, *_SCALARS, *_COLLECTIONS)
-    return type(value) in SIMPLE or isinstance(value, kinds) or hasattr(type(value), "__cache_key__") or _is_dataclass(value)
+    """Return whether a key can be derived from an object, which may not have all of its attributes yet."""
+    try:
+        return hasattr(type(value), "__cache_key__") or bool(canonical(value))
+    except (TypeError, RecursionError):
+        return False
+    except AttributeError:  # a field of a dataclass
+        return True
 
 
 def _is_dataclass(value: object) -> bool:
