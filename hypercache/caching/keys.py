@@ -57,6 +57,8 @@ class CallKeys:
         self._tags = tags if callable(tags) else tag_list(tags)
         self._reported = signature_of(function)
         self._signature, self._change = accepted_by(function, self._ignored)
+        if key is not None and self._change is Change.UNKNOWN and self._takes_reported_arguments(key):
+            self._signature, self._change = self._reported, Change.NONE
         self.signature: Final = self._reported if self._change is Change.UNKNOWN else self._signature
         """The parameters that tags and the ids of a batch refer to."""
         parameters, instances = self._signature.parameters, _instances_of(function)
@@ -64,7 +66,6 @@ class CallKeys:
         unknown |= _fields_in(() if callable(self._tags) else self._tags) - self.signature.parameters.keys()
         if unknown:
             raise ValueError(f"{self.name} has no parameter {min(unknown)!r}")
-        self._check_key_function()
         self._instances, unkeyed = ((), ()) if name else self._split_instances(function, instances)
         self.origin: Final = (
             origin_of_named(function, instances, self._ignored)
@@ -87,16 +88,21 @@ class CallKeys:
         self._template = "dict(" + ",".join(f"{name!a}:%s" for name in self._identifying) + ")"
         self._simple_template = self._template.replace("%s", "%a")
 
-    def _check_key_function(self) -> None:
-        if self._key is not None and self._change is Change.UNKNOWN:
-            own, reported = (
-                [name for name in each if name not in _RECEIVERS][:1] for each in (_names_of(self._key), self._reported.parameters)
+    def _takes_reported_arguments(self, key: Callable[..., object]) -> bool:
+        """Return whether a key function is written for the function within a wrapper that is not understood.
+
+        Raises ValueError if so, and an optional parameter could hide that the wrapper supplies an argument.
+        """
+        parameters = self._reported.parameters
+        own, reported = ([name for name in each if name not in _RECEIVERS][:1] for each in (_names_of(key), parameters))
+        if own != reported or not own or own[0] in self._signature.parameters:
+            return False
+        if any(each.default is not each.empty or each.kind is each.VAR_POSITIONAL for each in parameters.values()):
+            raise ValueError(
+                f"a decorator changes the arguments of {self.name}, so key= may not get {own[0]!r}; "
+                "put @cached below that decorator, or give its wrapper a __signature__"
             )
-            if own == reported and own and own[0] not in self._signature.parameters:
-                raise ValueError(
-                    f"a decorator changes the arguments of {self.name}, so key= may not get {own[0]!r}; "
-                    "put @cached below that decorator, or give its wrapper a __signature__"
-                )
+        return True
 
     def _split_instances(self, function: Any, instances: Mapping[str, object]) -> tuple[tuple[object, ...], tuple[object, ...]]:
         """Return the objects of bound methods that belong in the keys, and those that only the origin can distinguish."""
@@ -177,6 +183,8 @@ class CallKeys:
         kwargs = {name: value for name, value in kwargs.items() if name not in self._ignored}
         if args and any(name in _RECEIVERS and name in self._ignored for name in list(self._reported.parameters)[:1]):
             args = (_IGNORED, *args[1:])
+        if self._change is Change.UNKNOWN and self._ignored:
+            args = self._without_ignored_objects(args, kwargs)
         with suppress(TypeError):
             reported = self._reported.bind(*args, **kwargs)
             is_aligned = all((value is _IGNORED) == (name in self._ignored) for name, value in reported.arguments.items())
@@ -185,6 +193,14 @@ class CallKeys:
                 reported.apply_defaults()
                 return self._text_of(reported)
         return canonical([{position: value for position, value in enumerate(args) if value is not _IGNORED}, kwargs])
+
+    def _without_ignored_objects(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
+        """Replace the objects without a key at ignored positions, unless the wrapper may have moved them by inserting one."""
+        if _accepts(self._reported, (None, *args), kwargs) or not _accepts(self._reported, args, kwargs):
+            return args
+        names = (each.name for each in self._reported.parameters.values() if each.kind in POSITIONAL)
+        ignored = {position for position, name in enumerate(names) if name in self._ignored}
+        return tuple(_IGNORED if position in ignored and not is_identifiable(each) else each for position, each in enumerate(args))
 
     def _apply(self, function: Callable[..., Any], call: inspect.BoundArguments) -> Any:
         """Call a key or tags function. If it has parameters that a wrapper supplies, they are None."""
@@ -218,6 +234,13 @@ def _bind(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[s
     call = signature.bind(*args, **kwargs)
     call.apply_defaults()
     return call
+
+
+def _accepts(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:
+    with suppress(TypeError):
+        signature.bind(*args, **kwargs)
+        return True
+    return False
 
 
 def _shortest(call: inspect.BoundArguments) -> Arguments:

@@ -422,6 +422,29 @@ def test_key_function_that_may_get_the_wrong_arguments_is_refused() -> None:
     assert function.key("ann") != function.key("bob")
 
 
+def run(function: Any, args: Any, kwargs: Any) -> Any:
+    return function(*args, **kwargs)
+
+
+def test_wrapper_that_passes_the_arguments_as_two_values_is_understood(released: ModuleType) -> None:
+    function = wrapping(lambda f: lambda *args, **kwargs: run(f, args, kwargs))(lambda db, user, language="en": 0)
+    for options in ({"ignore": "db"}, {"key": lambda db, user, language: user}):
+        ours, theirs = (each(ttl=1, name="f", **options)(function).key for each in (cached, released.cached))
+        assert ours(object(), 7) == theirs(object(), 7)
+
+
+@pytest.mark.parametrize("options", [{"ignore": "db"}, {"key": lambda db, user: user}], ids=["ignore", "key"])
+def test_complete_call_of_an_unknown_wrapper_keeps_its_released_key(released: ModuleType, options: dict[str, Any]) -> None:
+    function = functools.singledispatch(lambda db, user: 0)
+    ours, theirs = (each(ttl=1, name="f", **options)(function).key for each in (cached, released.cached))
+    assert ours(object(), 7) == theirs(object(), 7) != ours(object(), 8)
+
+
+def test_object_that_an_unknown_wrapper_may_move_is_not_ignored() -> None:
+    with pytest.raises(TypeError, match="cannot derive a cache key"):
+        cached(ttl=1, name="f", ignore="db")(reassigning(lambda db, user=None: user)).key(object())
+
+
 def test_helper_that_supplies_the_ignored_parameter_does_not_hide_another() -> None:
     def with_db(function: Any, *args: Any) -> Any:
         return function("db", *args)

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _PACKING: Final = ("LIST_EXTEND", "LIST_TO_TUPLE", "CALL_INTRINSIC_1", "BUILD_MAP", "BUILD_TUPLE", "PUSH_NULL")
+_CALLS: Final = ("PRECALL", "CALL")
 _READING: Final = ("get", "items", "keys", "values", "copy")
 
 
@@ -154,6 +155,8 @@ class _Wrapper:
         if [step[:2] for step in steps[:start]] != [("LOAD", name) for name in self._leading]:
             return None
         rest = steps[start:]
+        if [step[:2] for step in rest[:2]] == [("LOAD", self._args), ("LOAD", self._kwargs)] and rest[2].operation in _CALLS:
+            return 0, True  # as in `run(function, args, kwargs)`
         if self._args is not None:
             before = list(takewhile(lambda step: step[:2] != ("LOAD", self._args), rest))
             if before and before[-1].operation != "BUILD_LIST":
