@@ -13,7 +13,9 @@ import logging
 import pickle
 import queue
 import random
+import re
 import sys
+import threading
 from array import array
 from collections import ChainMap, Counter, OrderedDict, defaultdict, namedtuple
 from collections.abc import Callable, Iterator
@@ -127,6 +129,9 @@ def test_values_that_look_alike_have_different_keys() -> None:
         *(Money("1.001"), Money("1.002"), Day(2020, 1, 1), Day(2020, 1, 2), Visible([1, 2]), Visible([1, 3]), Rows(), rows),
         *(label, Label("a"), datetime(2020, 1, 1), datetime(2020, 1, 1, fold=1), time(1), time(1, fold=1), 0.0, -0.0, 0, False),
         *(defaultdict(list), defaultdict(int), defaultdict(), memoryview(b"abcd"), memoryview(array("i", b"abcd"))),
+        *(defaultdict(lambda: 0), defaultdict(lambda: 1), defaultdict(lambda: defaultdict(int)), defaultdict(lambda: {})),  # noqa: PIE807
+        *(defaultdict(lambda: []), *(defaultdict((lambda held: lambda: held)(each)) for each in "ab")),  # noqa: PIE807
+        *(re.compile("a"), re.compile("b"), re.compile("a", re.IGNORECASE)),
         *(namedtuple("Row", "price")(1), namedtuple("Row", "stock")(1), queue.Queue, asyncio.Queue),  # noqa: PYI024
         *(dataclasses.make_dataclass("Filter", [field])(1) for field in ("user", "team")),
         *(enum.Enum("State", names)(1) for names in ("OPEN", "CLOSED")),
@@ -139,6 +144,12 @@ def test_memoized_attributes_do_not_change_a_key() -> None:
     query = Query("a b")
     before = key_of(query)
     assert (query.words, key_of(query)) == (["a", "b"], before)
+
+
+def test_locks_and_loggers_do_not_change_a_key() -> None:
+    query = Query("a")
+    vars(query).update(lock=threading.Lock(), reentrant=threading.RLock(), log=logging.getLogger())
+    assert key_of(query) == key_of(Query("a"))
 
 
 # Bound methods

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import dis
 import gc
 import inspect
+import re
 import sys
+import threading
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
@@ -14,18 +17,21 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
+from logging import Logger
 from pathlib import PurePath
-from types import MemberDescriptorType
+from types import FunctionType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from ..statistics import log
+from .signatures import closure_of
 
 SIMPLE: Final = frozenset((type(None), bool, int, float, str, bytes))
 _IDENTIFIED_BY_STR: Final = (complex, Decimal, Fraction, UUID, PurePath, timedelta, range)
 _SCALARS: Final = (str, bytes, bytearray, memoryview, date, time, *_IDENTIFIED_BY_STR)
 _COLLECTIONS: Final = (tuple, list, set, frozenset, dict)
+_WITHOUT_DATA: Final = (Logger, type(threading.Lock()), type(threading.RLock()))
 _REMEDY: Final = "use key= or ignore=, or define __cache_key__"
 
 
@@ -78,7 +84,7 @@ def _content(value: Any) -> str:
         return canonical(list(OrderedDict.items(value)))
     if isinstance(value, dict):
         factory = value.default_factory if isinstance(value, defaultdict) else None
-        return _items(dict.items(value)) + ("" if factory is None else f";{canonical(factory)}")
+        return _items(dict.items(value)) + ("" if factory is None else f";{_factory(factory)}")
     if isinstance(value, tuple | list):
         return ",".join(map(canonical, _standard_base(type(value)).__iter__(value)))
     if isinstance(value, AbstractSet):
@@ -86,10 +92,26 @@ def _content(value: Any) -> str:
         return ",".join(sorted(map(canonical, members)))
     if isinstance(value, type):
         return _class_of(value).name
+    if isinstance(value, re.Pattern):
+        return canonical((value.pattern, value.flags))
     # The `items` of other mappings may hide values, as those for the query strings of web frameworks do.
     if isinstance(value, Mapping) and is_standard(type(value)):
         return _items(value.items())
     raise TypeError(f"cannot derive a cache key from a {type(value).__qualname__}; {_REMEDY}")
+
+
+def _factory(factory: Any) -> str:
+    """Identify the factory of a `defaultdict`, which is often a function such as ``lambda: 0``."""
+    if type(factory) is not FunctionType:
+        return canonical(factory)
+    code, captured = factory.__code__, [each for each in closure_of(factory).values() if each is not factory]
+    # Since Python 3.14, small integers are part of the instructions.
+    steps = list(dis.get_instructions(code))
+    constants = [each.argval for each in steps if each.opname.endswith(("_CONST", "_SMALL_INT"))]
+    constants += [each.opname for each in steps if each.opname.startswith("BUILD_")]
+    return canonical(
+        [import_name(factory.__module__), factory.__qualname__, code.co_names, constants, factory.__defaults__, captured]
+    )
 
 
 def _items(items: Any) -> str:
@@ -137,7 +159,7 @@ def _is_dataclass(value: object) -> bool:
 
 
 def attributes(value: object, known: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Return the state in an object's ``__dict__`` and ``__slots__``, other than the ``known`` attributes."""
+    """Return the state in an object's ``__dict__`` and ``__slots__``, other than locks, loggers and the ``known`` attributes."""
     kind = type(value)
     found = vars(value) if kind.__dictoffset__ else None
     state = {} if found is None or found is value else {name: each for name, each in found.items() if name not in known}
@@ -151,7 +173,7 @@ def attributes(value: object, known: tuple[str, ...] = ()) -> dict[str, Any]:
                         state.setdefault(name, slot.__get__(value))
                     except AttributeError:
                         continue
-    return state
+    return {name: each for name, each in state.items() if not issubclass(type(each), _WITHOUT_DATA)}
 
 
 def _is_derived(kind: type, name: str, value: object) -> bool:
