@@ -424,6 +424,7 @@ class Batch:
         owned = [item for item in items if item.computation is not None or item.token is not None]
         if call is not None and (changed := [item for item in owned if not call.is_unchanged(item)]):
             self._recorder.warn("%s is not cached, because its arguments have changed during the call", changed[0].key)
+            self._transport.shared.copies_arguments = True
             self._abandon(changed)
             await self._release(changed)
 
@@ -440,8 +441,16 @@ class Batch:
         self._recorder.record("computation", time.monotonic() - began)
         return values
 
+    def _copy_arguments(self) -> None:
+        """Detach the call from the caller's arguments. The function gets a second copy, which it may change."""
+        if self._call is not None:
+            self._call = call = self._call.snapshot()
+            self._function = lambda items: call.snapshot().compute(items)
+
     async def _compute_or_fall_back(self, items: list[Item]) -> None:
         began, self._transport.shared.refreshes_in_caller = time.monotonic(), False
+        if self._transport.shared.copies_arguments:
+            self._copy_arguments()
         try:
             values = await self._compute(items)
         except Exception as error:
@@ -449,6 +458,8 @@ class Batch:
                 raise
             self._recorder.warn("returning the old value of %s, because the function has raised %s", items[0].key, error)
         else:
+            if self._call is not None and not self._call.modifies_arguments:
+                await self._disown_if_changed(items)
             await self._store(items, values, began)
 
     async def _fall_back(self, items: list[Item]) -> bool:
@@ -477,13 +488,11 @@ class Batch:
         """Pass the leases on stale values to a background thread or task. If there is none, they stay with the items."""
         if not items:
             return
-        # One copy of the arguments is for the function, which may change it.
-        call = None if self._call is None else self._call.snapshot()
+        batch = Batch(self._transport, self._policy, self._function, self._began, call=self._call)
+        batch._copy_arguments()
         copies = [replace(item, state=State.COMPUTE) for item in items]
         for item in copies:
-            item.tags = item.tags if call is None else partial(call.tags, item)
-        compute = self._function if call is None else lambda computing: call.snapshot().compute(computing)
-        batch = Batch(self._transport, self._policy, compute, self._began, call=call)
+            item.tags = item.tags if batch._call is None else partial(batch._call.tags, item)
         is_started = self._transport.refresh(partial(batch._try_refresh, copies), partial(batch._move_to_thread, copies))
         for item in items:
             item.state, item.token = State.DONE, None if is_started else item.token

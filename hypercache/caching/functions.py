@@ -55,6 +55,11 @@ class FunctionCall:
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
 
+    @property
+    def modifies_arguments(self) -> bool:
+        """Whether the function is known to change its arguments itself."""
+        return self.cache.keys.modifies_arguments
+
     def arguments(self, item: Item) -> Arguments:
         """Return the arguments that an item's key and tags are derived from."""
         return self.args, self.kwargs

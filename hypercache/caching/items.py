@@ -54,6 +54,10 @@ Compute = Callable[[list[Item]], Awaitable[Sequence[Any]]]
 class Call(Protocol):
     """The arguments of a call, which the application may change at any time."""
 
+    @property
+    def modifies_arguments(self) -> bool:
+        """Whether the function is known to change them itself."""
+
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """See `Compute`."""
 

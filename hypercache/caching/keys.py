@@ -14,7 +14,7 @@ from types import BuiltinMethodType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 
 from .identity.origins import origin_of, origin_of_named
-from .identity.signatures import POSITIONAL, VARIADIC, Change, accepted_by, layers, signature_of
+from .identity.signatures import POSITIONAL, VARIADIC, Change, accepted_by, layers, modifies, signature_of
 from .identity.values import SIMPLE, canonical, find, import_name, is_identifiable, snapshot
 from .limits import CALL_SHAPES_MAX_COUNT
 
@@ -72,6 +72,7 @@ class CallKeys:
             if name
             else origin_of(function, self.name, key, instances.values(), unkeyed)
         )
+        self.modifies_arguments: Final = modifies(function, self._reported.parameters.keys() - self._ignored)
         # Code that is given a function and its arguments may supply the first one, as a decorator does.
         positional = [each.name for each in parameters.values() if each.kind in POSITIONAL]
         first = next((position for position, each in enumerate(positional) if each not in _RECEIVERS), None)

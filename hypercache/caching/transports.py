@@ -107,6 +107,7 @@ class SharedState(ProcessState):
     ) -> None:
         self.origin: Final = origin
         self.refreshes_in_caller = False  # once, because the last refresh could not finish in the background
+        self.copies_arguments = False  # because they have changed during a call, possibly by the function itself
         self.recorder: Final = Recorder(name)
         self.local: Final = local
         self.skips_outages: Final = skips_outages  # whether calls obey the circuit breakers

@@ -271,6 +271,28 @@ def test_refresh_does_not_store_the_result_of_changed_arguments(
     assert pickle.loads(client.get(key)) == ("old" if wrap is Cursor else 1 if is_batch else {0: 1})
 
 
+def test_call_does_not_store_the_result_of_arguments_that_change_while_it_runs(client: redis.Redis, app: Application) -> None:
+    started, changed, query = threading.Event(), threading.Event(), {"page": 1}
+
+    @app.cached(ttl=100)
+    def search(query: dict[str, int]) -> int:
+        started.set()
+        changed.wait(20)
+        return query["page"]
+
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(search, query)
+        started.wait(20)
+        query["page"] += 1
+        changed.set()
+    assert (result.result(), active_leases(client), search({"page": 1})) == (2, 0, 1)
+
+
+def test_function_whose_helper_modifies_its_arguments_is_cached(app: Application) -> None:
+    search = app.cached(ttl=100)(lambda query: dict.pop(query, "page"))
+    assert ([search({"page": 1}) for _ in range(4)], search.cache_stats().hits) == ([1] * 4, 2)
+
+
 def test_jitter_shortens_ttls_by_up_to_its_share(client: redis.Redis, source: Source) -> None:
     function = cached(client, ttl=100_000, stale=500_000, jitter=0.2, ignore="self")(source.read)
     ttls = sorted(function(number) and client.ttl(function.key(number)) - 500_000 for number in range(200))

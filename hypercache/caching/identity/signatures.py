@@ -23,6 +23,9 @@ VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _PACKING: Final = ("LIST_EXTEND", "LIST_TO_TUPLE", "CALL_INTRINSIC_1", "BUILD_MAP", "BUILD_TUPLE", "PUSH_NULL")
 _CALLS: Final = ("PRECALL", "CALL")
 _READING: Final = ("get", "items", "keys", "values", "copy")
+_MODIFYING: Final = frozenset(
+    "add append clear discard extend insert pop popitem remove reverse setdefault sort update".split()  # noqa: SIM905
+)
 
 
 class Change(IntEnum):
@@ -198,6 +201,19 @@ class _Wrapper:
             if parameter is not None and parameter.default is not parameter.empty and parameter.name not in self._ignored:
                 return True
         return False
+
+
+def modifies(function: Any, parameters: Collection[str]) -> bool:
+    """Return whether a function's own code modifies the object of one of these parameters. Code that it calls is not read."""
+    inner = layers(function)[-1]
+    steps = list(_steps(inner.__code__)) if type(inner) is FunctionType else []
+    return any(
+        (second.operation == "ATTRIBUTE" and second.argument in _MODIFYING)
+        or second.operation in ("STORE_ATTR", "DELETE_ATTR")
+        or third.operation in ("STORE_SUBSCR", "DELETE_SUBSCR")
+        for step, second, third in zip(steps, steps[1:], steps[2:], strict=False)
+        if step.operation == "LOAD" and step.argument in parameters
+    )
 
 
 def _is_called(steps: list[_Step], index: int) -> bool:
