@@ -439,3 +439,18 @@ def test_every_node_protects_the_sentinel_clients_of_another(cluster):
     cluster.named(1, "default")
     cluster.run(0.1)
     assert "reserved" in cluster.reply(2, "PUBLISH", "+switch-master", "hello")
+
+
+def test_a_proxy_passes_on_no_forged_event(cluster):
+    proxy = cluster.add_proxy()
+    publisher, subscriber = cluster.client(proxy), cluster.subscriber(1)
+    assert "reserved" in str(publisher.ask("PUBLISH", "+switch-master", "mymaster 10.0.0.1 6379 10.6.6.6 6379"))
+    cluster.run(0.1)
+    publisher.ask("PUBLISH", "+switch-master", "hello")
+    cluster.run(0.1)
+    # The proxy does not know that a node has Sentinel clients, so the node drops the message.
+    cluster.named(2)
+    cluster.run(0.1)
+    publisher.ask("PUBLISH", "+switch-master", "again")
+    cluster.run(0.1)
+    assert subscriber.messages == ["hello"]
