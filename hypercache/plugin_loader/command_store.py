@@ -35,7 +35,7 @@ _NONE: Final[dict[bytes, Any]] = {}
 class CommandStore(RestrictedStore):
     """The view for one call of a command's function. After `end` it lends nothing, in case the plug-in has kept it."""
 
-    __slots__ = ("_blobs", "_has_ended", "_opened", "_overlays", "_owned")
+    __slots__ = ("_blobs", "_collections", "_has_ended", "_opened", "_owned")
 
     def __init__(self, store: Any, writable: Container[bytes] | None, refusal: str, server: ServerContext) -> None:
         # This runs for each command, so it does not call the base class, and shares the empty mappings.
@@ -47,7 +47,7 @@ class CommandStore(RestrictedStore):
         self._blobs: list[Blob] = []  # the stored ones that the command has access to
         self._owned: dict[bytes, Blob] = {}  # those that no snapshot shares
         self._opened: dict[bytes, bool] = _NONE  # the keys with lent values of plug-in types, and whether they were owned
-        self._overlays: dict[bytes, tuple[Any, Any]] = _NONE  # each with its base
+        self._collections: dict[bytes, tuple[Any, Any]] = _NONE  # the lent overlay or copy, and the stored value
 
     def end(self, has_only_read: bool) -> None:
         """Discard the changes that the command has not stored. ``has_only_read``: it has succeeded and is no write command."""
@@ -87,13 +87,14 @@ class CommandStore(RestrictedStore):
                 self._opened = {}
             self._opened[key] = modifies or self._opened.get(key, False)
             return value
-        lent, base = self._overlays.get(key, (None, None))
+        lent, base = self._collections.get(key, (None, None))
         if base is not value:
             lent = super()._lend(key, value, modifies)
-            if isinstance(lent, Overlay):
-                if self._overlays is _NONE:
-                    self._overlays = {}
-                self._overlays[key] = lent, value
+            # A command may name a key twice, as source and as target.
+            if not self._has_expired_parts(value):
+                if self._collections is _NONE:
+                    self._collections = {}
+                self._collections[key] = lent, value
         return lent
 
     def _blob_to_store(self, key: bytes, blob: Blob) -> Blob:
@@ -109,8 +110,8 @@ class CommandStore(RestrictedStore):
         return blob
 
     def _replace_object(self, key: bytes, value: Any) -> None:
-        lent, base = self._overlays.get(key, (None, None))
-        edits = value.edits() if lent is value and value and self._store.peek(key) is base else None
+        lent, base = self._collections.get(key, (None, None))
+        edits = value.edits() if lent is value and isinstance(value, Overlay) and value and self._store.peek(key) is base else None
         if not edits:
             super()._replace_object(key, value)
             self._opened.pop(key, None)
@@ -122,4 +123,4 @@ class CommandStore(RestrictedStore):
         # The command may go on using the overlay.
         base = self._store.peek(key)
         type(value).__init__(value, base)
-        self._overlays[key] = value, base
+        self._collections[key] = value, base

@@ -355,3 +355,18 @@ def test_view_stands_for_its_store() -> None:
     seen = []
     client.run(*request_for(lambda session, _: seen.extend((states[session.store], isinstance(session.store, Store))), b"k"))
     assert seen == ["state", True]
+
+
+@pytest.mark.parametrize("size", [200, 2000], ids=["copy", "overlay"])
+def test_command_gets_one_object_for_a_key_that_it_names_twice(size: int) -> None:
+    def rotate(session: Any, key: bytes) -> None:
+        source: Any = own(session, key, List)
+        target: Any = own(session, key, List)
+        target.push(source.take(1, left=True), left=False)
+        for each in (source, target):
+            changed(session, key, each, "l", "", None)
+
+    client = EngineClient(table=TABLE)
+    client.run("RPUSH", "k", *words(size))
+    assert client.run(*request_for(rotate, b"k")) == OK
+    assert list(client.session.store.get(b"k") or ()) == [*words(size)[1:], b"word 0"]
