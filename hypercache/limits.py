@@ -738,7 +738,7 @@ OUTDATED_STATE_SECONDS: Final = 3.0
 # Sentinel
 # The master names, besides the configured ones, for which a node publishes +switch-master. The least recently used is dropped.
 SENTINEL_ALIASES_MAX_COUNT: Final = 64
-# A node tells the others of a name that its clients use at most this often.
+# A node notifies the others of a name that its clients use at most this often.
 SENTINEL_SHARE_SECONDS: Final = 10.0
 # After SENTINEL REPLICAS, new connections from the client's host are shown the actual role for this long. Beyond the maximum
 # count, the oldest referral is dropped. The reply waits at most the last of these for the other nodes to record it.
@@ -782,7 +782,7 @@ DRAIN_SECONDS: Final = 10.0
 DRAIN_POLL_SECONDS: Final = 0.005
 # A node that leaves the cluster stays a member for at most this long after it gave up its slots, to answer its clients.
 LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
-# A node that finds its own removal in the log asks the leader this often whether it has applied the whole log.
+# A node that finds its own removal in the log checks with the leader at this interval whether it has applied the whole log.
 DEPARTURE_RETRY_SECONDS: Final = 0.25
 # A draining node does not wait for a client that has read nothing for this long.
 DRAIN_STALL_SECONDS: Final = 1.0

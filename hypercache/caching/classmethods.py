@@ -1,6 +1,6 @@
 """Lets ``Users.name.invalidate(7)`` know its class if ``name`` is a cached class method.
 
-Since Python 3.13, `classmethod` no longer asks the object within to bind itself. It returns a plain bound method, whose attributes
+Since Python 3.13, `classmethod` no longer calls ``__get__`` of the object within. It returns a plain bound method, whose attributes
 are those of the unbound function. Nor does it pass on ``__set_name__``, so a hook is left in the body of the class instead.
 """
 

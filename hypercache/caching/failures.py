@@ -1,4 +1,4 @@
-"""Tells the calls of other processes that a computation has ended without a stored value, so that they do not repeat it in turn.
+"""Notifies the calls of other processes that a computation has ended without a stored value, so that they do not repeat it in turn.
 
 A call that waits for another process creates a *notice*: an empty, expiring key next to the awaited one. A holder that fails
 overwrites the notice if it exists. A waiter that gets the next lease reads the notice before it computes.

@@ -299,12 +299,12 @@ class Batch:
         """Wait for the first of the keys that others compute, and then fetch the rest again."""
         first, left = items[0], self._give_up_at - time.monotonic()
         with self._computations.waiting(first.key) as deadlock:
-            left = min(left, self._patience(deadlock))
+            left = min(left, self._wait_limit(deadlock))
             if left <= 0:
                 first.state = State.COMPUTE
                 for item in items[1:]:
                     with self._computations.waiting(item.key) as other:
-                        item.state = State.COMPUTE if self._patience(other) <= 0 else State.FETCH
+                        item.state = State.COMPUTE if self._wait_limit(other) <= 0 else State.FETCH
                 return
             for item in items:
                 item.state = State.FETCH
@@ -319,7 +319,7 @@ class Batch:
             wait = partial(self._transport.wait, first.key, left, fetch, block_ms, is_over=has_failed)
             await self._accept([first], [await self._requests.attempt(first.key, wait) or LEASED_TO_ANOTHER])
 
-    def _patience(self, deadlock: Deadlock) -> float:
+    def _wait_limit(self, deadlock: Deadlock) -> float:
         """Return how much longer the call may wait."""
         if deadlock is Deadlock.CERTAIN:
             return 0
@@ -352,7 +352,7 @@ class Batch:
                 item.notice = earlier or b""
 
     async def _report(self, items: list[Item], error: Exception | None) -> None:
-        """Tell the waiting calls that these items get no value, before their leases are released."""
+        """Notify the waiting calls that these items get no value, before their leases are released."""
         for item in items:
             if item.watch is not None and item.computation is not None:
                 item.watch.report(item.computation, error)

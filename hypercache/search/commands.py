@@ -194,7 +194,7 @@ def ft_info(session: Session, args: list[bytes]) -> Shares:
     def join(replies: list[bytes]) -> bytes:
         nodes = decode_answers(replies, Statistics)
         if any(each.definition != nodes[0].definition for each in nodes):
-            raise no_such_index(args[1])  # it was replaced meanwhile
+            raise no_such_index(args[1])  # it was replaced during the command
         schema = decode_definition(nodes[0].definition)
         require_key_access(session, schema.prefixes)
         return info_reply(session.resp, args[1], schema, nodes)

@@ -448,7 +448,7 @@ def test_a_proxy_passes_on_no_forged_event(cluster):
     cluster.run(0.1)
     publisher.ask("PUBLISH", "+switch-master", "hello")
     cluster.run(0.1)
-    # The proxy does not know that a node has Sentinel clients, so the node drops the message.
+    # The proxy does not know that the nodes have a Sentinel client, so they must drop the message.
     cluster.named(2)
     cluster.run(0.1)
     publisher.ask("PUBLISH", "+switch-master", "again")

@@ -1,4 +1,4 @@
-"""Tells apart the values of different functions that have the same keys, such as two closures, or ``main.load`` of two scripts.
+"""Distinguishes the values of different functions that have the same keys, such as two closures, or ``main.load`` of two scripts.
 
 Such keys are released, and an invalidation must find them from any process. So they stay, and a value gets a *mark*: a hash of the
 function's *origin*. A function treats a value with another mark as a miss.
@@ -83,7 +83,7 @@ class _Outline:
         return f"({','.join(self.of(each, depth) for each in parts)})"
 
     def _of_object(self, value: object) -> str:
-        """Describe the attributes that may name a user or tenant. Deeper ones, and times, tend to differ between processes."""
+        """Describe the attributes that may name a user or tenant. Deeper ones, and times, often differ between processes."""
         self.opaque.append(value)
         kind, state = type(value), {}
         if kind in (SimpleNamespace, Namespace) or not (is_standard(kind) or _is_proxy(value)):

@@ -75,7 +75,7 @@ def canonical(value: Any) -> str:
 
 
 def _content(value: Any) -> str:
-    """Return the text of what a standard type holds. It asks that type, because the methods of a subclass may hide something."""
+    """Return the text of what a standard type holds. It calls that type, because the methods of a subclass may hide something."""
     if isinstance(value, Enum):
         return canonical(value.value)
     if isinstance(value, _SCALARS):
@@ -229,7 +229,7 @@ def _class_name(kind: type) -> str:
 
 
 def _definition(kind: type) -> str:
-    """Return what tells classes of one name apart: their modules, bases, fields, members and constants."""
+    """Return what distinguishes classes of one name: their modules, bases, fields, members and constants."""
     constants = {
         name: each
         for base in reversed(kind.__mro__)

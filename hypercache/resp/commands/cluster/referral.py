@@ -1,4 +1,4 @@
-"""Internal commands that tell other nodes about Sentinel clients (`hypercache.resp.sentinel`). Clients cannot call them."""
+"""Internal commands that notify other nodes of Sentinel clients (`hypercache.resp.sentinel`). Clients cannot call them."""
 
 from __future__ import annotations
 
