@@ -92,6 +92,27 @@ def test_a_replaced_primary_knows_whether_the_writes_of_its_own_client_have_surv
     assert "may be lost" in str(reply) if is_lost else reply == 2
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize(("command", "pipelined"), [(("SELECT", 1), False), (("SELECT", 1), True), (("HELLO", 2), True)])
+def test_a_later_command_does_not_hide_the_fate_of_a_local_write(command, pipelined, is_lost):
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster.run(1.0)
+    primary = cluster.primary()
+    client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
+    if is_lost:
+        cluster.partition([primary], others)
+    commands = [("SET", "key", 1), command]
+    assert (ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands])[0] == b"OK"
+    cluster.run(0.01)
+    cluster.partition([primary], others)
+    cluster.wait(lambda: cluster.primary() != primary)
+    cluster.heal()
+    cluster.run(6.0)
+    assert [client.ask("SELECT", 0), client.ask("WAIT", 2, 500)] == [b"OK", 0]
+    reply = client.ask("WAIT", 2, 500)
+    assert "may be lost" in str(reply) if is_lost else reply == 2
+
+
 def test_a_repeated_wait_confirms_a_write_whose_pipelined_wait_got_no_acks():
     cluster = SimulatedCluster(3, "cluster.sharding=off")
     cluster.run(1.0)

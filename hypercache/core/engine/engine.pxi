@@ -563,6 +563,10 @@ cdef class Engine:
 
     cdef int refresh_store(self) except -1:
         """Reload the selected store, and what the user may run in it."""
+        if self.write_marks & (IS_WRITE | HAS_WRITTEN) and self.store is not self.session.store:
+            # The marks concern the store that was selected until now.
+            self.end_writes()
+            self.report_writes()
         self.store = self.session.store
         grants = None if self.permissions is None else self.permissions.grants(self.store.name)
         if grants is not self.grants:
@@ -808,6 +812,8 @@ cdef class Engine:
         session.current_request = arguments
         session.last_ms = self.last_ms
         if core.changes_session[op]:
+            if not core.write_marks[op] & IS_WRITE:
+                self.end_writes()
             self.note()
             session.last_command = core.entries[op].name
         elif op == core.wait_op:
