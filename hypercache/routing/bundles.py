@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from hypercache.core import COMPILED
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
-from hypercache.routing.forwarding import CommandTask, ask_positions, did_not_run, refuse
+from hypercache.routing.forwarding import CommandTask, did_not_run, positions_flag, refuse
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.wire.messages import Command, CommandReply
 
@@ -63,11 +63,12 @@ class Bundles:
             retain = bundle.writes and forwarding.retains_values(bundle.session, count, size)
             try:
                 (link.kept if retain else link).ask(
-                    Command(bundle.resp, ask_positions(link), bundle.store, bundle.commands), bundle, timeout=self._timeout
+                    Command(bundle.resp, positions_flag(link), bundle.store, bundle.commands), bundle, timeout=self._timeout
                 )
             except (MessageTooLargeError, BusyError, LinkLostError):
                 pass
             else:
+                link.asks_positions = True
                 forwarding.count(count, size)
                 forwarding.sent += count
                 return

@@ -215,7 +215,7 @@ class Forwarding:
         writes = _may_write(tasks)
         if writes:
             session.writes.wrote(session.store.name, node)
-            flags |= ask_positions(link)
+            flags |= positions_flag(link)
         tracking, store = session.tracking, session.store.name
         own: tuple[bytes, ...] = ()
         if tracking is not None:
@@ -239,6 +239,7 @@ class Forwarding:
             did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
         else:
+            link.asks_positions |= writes
             self.count(count, size)
             self.sent += count
             if cancellable is not None:
@@ -351,10 +352,9 @@ def _may_write(tasks: Sequence[CommandTask]) -> bool:
     return not all("readonly" in task.entry.flags for task in tasks)
 
 
-def ask_positions(link: PeerLink) -> int:
-    """Return the flags for the next Command on a link. Only one has `CommandFlag.POSITIONS`, as flags bypass the compiled path."""
-    has_asked, link.asks_positions = link.asks_positions, True
-    return 0 if has_asked else CommandFlag.POSITIONS
+def positions_flag(link: PeerLink) -> int:
+    """Return `CommandFlag.POSITIONS` until a Command has carried it on the link. Flags bypass the compiled path."""
+    return 0 if link.asks_positions else CommandFlag.POSITIONS
 
 
 def _leading_replies(data: bytes, count: int) -> list[bytes]:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.errors import BusyError
+from hypercache.net.peers.protocol import PeerLink
 from hypercache.resp.commands.cluster import wait
 from hypercache.slots import slot_of
+from hypercache.wire.codes import CommandFlag
+from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.test_wait_queries import WRITES, ask_all, steady_cluster, withhold_from_replicas
 
@@ -70,6 +74,26 @@ def test_a_repeated_wait_confirms_each_kind_of_write_that_has_survived(kind, thr
     cluster.kill(3)
     cluster.run(5.0)
     assert [client.ask("WAIT", 1, 500) for _ in range(2)] == [0, 1]
+
+
+def test_a_link_reports_positions_although_it_was_busy_for_its_first_writes(monkeypatch):
+    ask, refusals = PeerLink.ask, [BusyError()] * 2
+
+    def busy_at_first(link, message, *args, **kwargs):
+        if refusals and isinstance(message, Command) and message.flags & CommandFlag.POSITIONS:
+            raise refusals.pop()
+        return ask(link, message, *args, **kwargs)
+
+    monkeypatch.setattr(PeerLink, "ask", busy_at_first)
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster.run(1.0)
+    client = cluster.client(1)
+    assert client.ask("SET", cluster.key_of(3), 1) == b"OK"
+    cluster.run(0.01)
+    cluster.kill(3)
+    cluster.run(5.0)
+    assert [client.ask("WAIT", 1, 500) for _ in range(2)] == [0, 1]
+    assert not refusals
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
