@@ -143,7 +143,7 @@ def test_every_renamed_attribute_exists_and_hides_no_current_one():
             owner = resolve_name(f"hypercache.{module}:{name}")
             source = Path(inspect.getfile(owner)).read_text()
             body = re.split(r"\n(?=[a-z@])", re.split(rf"\nclass {name}\b", source)[1])[0]
-            assigned = assigned_names(owner)
+            assigned = {each for base in owner.__mro__ for each in assigned_names(base)}
             for former, current in attributes.items():
                 assert hasattr(owner, current) or current.split(".")[0] in {*assigned, *owner.__annotations__}, (name, current)
                 assert former not in assigned, (name, former)
