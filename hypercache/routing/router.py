@@ -614,6 +614,10 @@ class Router:
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.fences.stall_fence`).
         session.keyspace.before_advance()
+        if session.closing and session.keyspace.is_replaced(session.store):
+            # The client may have selected the store by a number, and its connection was too late to follow the mapping.
+            refuse(tasks, "ERR the client has disconnected")
+            return
         blocking = [task for task in tasks if task.entry.blocks is not None]
         if blocking and (session.closing or session.is_disconnected()):
             # The client has timed out meanwhile, and a popped job would be lost.

@@ -250,6 +250,10 @@ class Keyspace:
         number = _number_of(store.name)
         return self._mapped_numbers.get(store.name, -1 if number in self.mapped else number)
 
+    def is_replaced(self, store: Store) -> bool:
+        """Return whether the store's own number is mapped to another store."""
+        return self.mapped.get(_number_of(store.name), store.name) != store.name
+
     def numbers_of(self, name: str) -> list[int]:
         """Return all indexes that select the store of this name."""
         own = _number_of(name)
