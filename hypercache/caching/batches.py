@@ -83,9 +83,8 @@ class BatchCache(FunctionCache):
 
     def _split(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[Any], _BatchCall]:
         """Return the distinct ids of a call, and the call."""
-        bound = self._signature.bind(*args, **kwargs)
+        bound = self.keys.bind(args, kwargs)
         place = self._position if self._position is not None and self._position < len(args) else self._ids
-        bound.apply_defaults()
         if self._signature.parameters[self._ids].kind is Parameter.POSITIONAL_ONLY and self._position is not None:
             place, args, kwargs = self._position, bound.args, bound.kwargs
         ids = bound.arguments[self._ids]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 import pickle
 import time
@@ -47,6 +48,8 @@ from .transports import (
 ABSENT: Final[Any] = object()
 """The value of an id that a batch function has left out of its result."""
 _ABSENT_DATA: Final = b"\x00hypercache:absent\x00"
+_SERIALIZER_FAILED: Final = "%s is not cached, because the serializer or the ttl function has raised %s"
+_RETURNED_COROUTINE: Final = "%s is not cached, because it is a coroutine (%s); put @cached directly above the async def"
 _CACHE_FAILED: Final = "the cache has failed for %s, so values are computed without it: %s"
 _NAME_CLASH: Final = (
     "%s has the value of another function of the same name, so both miss; pass name= to tell them apart or to let them share"
@@ -588,7 +591,7 @@ class Batch:
                 item.value = deserialize(self._policy, data)
             expiry = self._policy.expiry(None if value is ABSENT else value)
         except Exception as error:  # noqa: BLE001 - raised again unless the policy tolerates it
-            self._tolerate(item, error, "%s is not cached, because the serializer or the ttl function has raised %s")
+            self._tolerate(item, error, _RETURNED_COROUTINE if inspect.iscoroutine(value) else _SERIALIZER_FAILED)
             return None, None
         if item.token is None or item.tag_list is None:
             return data, None

@@ -14,7 +14,7 @@ from types import BuiltinMethodType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 
 from .identity.origins import origin_of, origin_of_named
-from .identity.signatures import POSITIONAL, VARIADIC, Change, accepted_by, layers, modifies, signature_of
+from .identity.signatures import POSITIONAL, VARIADIC, Change, accepted_by, layers, modifies, named_by_wrappers, signature_of
 from .identity.values import SIMPLE, canonical, find, import_name, is_identifiable, snapshot
 from .limits import CALL_SHAPES_MAX_COUNT
 
@@ -66,6 +66,10 @@ class CallKeys:
         unknown |= _fields_in(() if callable(self._tags) else self._tags) - self.signature.parameters.keys()
         if unknown:
             raise ValueError(f"{self.name} has no parameter {min(unknown)!r}")
+        # The required parameters that a caller may leave to a wrapper.
+        required = {name for name, each in parameters.items() if each.default is each.empty and each.kind not in VARIADIC}
+        self._supplied = named_by_wrappers(function, required)
+        self._required = required - self._supplied
         self._instances, unkeyed = ((), ()) if name else self._split_instances(function, instances)
         self.origin: Final = (
             origin_of_named(function, instances, self._ignored)
@@ -149,6 +153,17 @@ class CallKeys:
         """Return whether a parameter is left out of the keys."""
         return self._key is None and parameter in self._ignored
 
+    def bind(
+        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], signature: inspect.Signature | None = None
+    ) -> inspect.BoundArguments:
+        """Bind a call to `signature`, with its defaults. The arguments that a wrapper supplies by keyword may be missing."""
+        signature = signature or self.signature
+        call = signature.bind_partial(*args, **kwargs) if self._supplied else None
+        if call is None or not self._required <= call.arguments.keys():
+            call = signature.bind(*args, **kwargs)
+        call.apply_defaults()
+        return call
+
     def snapshot(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
         """Return the arguments of a call, with copies of the data that identifies it."""
         names = [each.name for each in self.signature.parameters.values() if each.kind in POSITIONAL]
@@ -159,7 +174,7 @@ class CallKeys:
         return tuple(values[position] for position in range(len(args))), {name: values[name] for name in kwargs}
 
     def _identity(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        call = _bind(self._signature, args, kwargs)
+        call = self.bind(args, kwargs, self._signature)
         if self._key is not None:
             text = canonical(self._apply(self._key, call))
         elif self._change >= Change.KNOWN:
@@ -205,14 +220,18 @@ class CallKeys:
 
     def _apply(self, function: Callable[..., Any], call: inspect.BoundArguments) -> Any:
         """Call a key or tags function. If it has parameters that a wrapper supplies, they are None."""
-        if self._change is Change.KNOWN and (self._reported.parameters.keys() - call.arguments.keys()) & _names_of(function).keys():
+        may_lack = self._change is Change.KNOWN or self._supplied
+        if may_lack and (self._reported.parameters.keys() - call.arguments.keys()) & _names_of(function).keys():
             call = inspect.BoundArguments(self._reported, {name: call.arguments.get(name) for name in self._reported.parameters})
         return function(*call.args, **call.kwargs)
 
     def _add_shape(self, shape_name: object, count: int, keywords: Iterable[str]) -> _Shape | None:
         if not self._is_plain or len(self._shapes) >= CALL_SHAPES_MAX_COUNT:
             return None
-        positions = dict(self._signature.bind(*range(count), **{name: count + i for i, name in enumerate(keywords)}).arguments)
+        named = {name: count + i for i, name in enumerate(keywords)}
+        if self._supplied and not _accepts(self._signature, tuple(range(count)), named):
+            return None
+        positions = dict(self._signature.bind(*range(count), **named).arguments)
         defaults = {name: value for name, value in self._defaults.items() if name not in positions}
         positions |= {name: len(positions) + i for i, name in enumerate(defaults)}
         wanted = [positions[name] for name in self._identifying]
@@ -225,16 +244,10 @@ class CallKeys:
         """Return the tags of a call."""
         if not self._tags:
             return []
-        call = _bind(self.signature, args, kwargs)
+        call = self.bind(args, kwargs)
         if callable(self._tags):
             return tag_list(self._apply(self._tags, call))
         return [tag.format_map(call.arguments) if isinstance(tag, str) else tag for tag in self._tags]
-
-
-def _bind(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
-    call = signature.bind(*args, **kwargs)
-    call.apply_defaults()
-    return call
 
 
 def _accepts(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bool:

@@ -341,6 +341,8 @@ OBSCURE = {
 CHANGING = {
     "default": with_default,
     "merging": wrapping(lambda f: lambda *args, **kwargs: f(*args, **{"c": 7, **kwargs})),
+    "overriding": wrapping(lambda f: lambda *args, **kwargs: f(*args, **{**kwargs, "c": 7})),
+    "adding": wrapping(lambda f: lambda *args, **kwargs: f(*args, **kwargs, c=7)),
     "appending": wrapping(lambda f: lambda *args, **kwargs: f(*args, 7, **kwargs)),
     "reversing": wrapping(lambda f: lambda *args, **kwargs: f(*reversed(args), **kwargs)),
     "dropping": wrapping(lambda f: lambda *args, **kwargs: (args[:1], f(*args[1:], **kwargs))),
@@ -421,6 +423,41 @@ def test_keys_tags_and_ids_follow_the_arguments_behind_a_supplied_one(wrap: Any)
         assert function.key("ann") == function.key(user="ann") == function.key("ann", 1) != function.key("bob")
         assert function._cache.keys.tags(("ann",), {}) == ["user:ann"]
         assert cached_batch(ttl=1, **options)(orders).keys(["ann"]) == [function.key("ann")]
+
+
+def setting_keyword(function: Any) -> Any:
+    @wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        kwargs.setdefault("db", "db")
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+KEYWORD_SUPPLYING = {
+    "passing": wrapping(lambda f: lambda *args, **kwargs: f(*args, db="db", **kwargs)),
+    "last": wrapping(lambda f: lambda *args, **kwargs: f(*args, **kwargs, db="db")),
+    "several": wrapping(lambda f: lambda *args, **kwargs: f(*args, **kwargs, db="db", page=1)),
+    "setting": setting_keyword,
+}
+
+
+@pytest.mark.parametrize("options", [{}, {"ignore": "db"}, {"key": lambda user, db, page: user}, {"key": lambda user, page: user}])
+@pytest.mark.parametrize("wrap", KEYWORD_SUPPLYING.values(), ids=KEYWORD_SUPPLYING)
+def test_a_call_may_leave_out_what_a_wrapper_supplies_by_keyword(wrap: Any, options: dict[str, Any]) -> None:
+    @wrap
+    def orders(user: Any, db: Any, page: int = 1) -> Any: ...
+
+    function = cached(ttl=1, tags="user:{user}", **options)(orders)
+    assert function.key("ann") != function.key("bob")
+    assert function.key(user="ann") in function._cache.keys.all_keys(("ann",), {})
+    assert function._cache.keys.tags(("ann",), {}) == ["user:ann"]
+    assert cached_batch(ttl=1, **options)(orders).keys(["ann"]) == [function.key("ann")]
+
+
+def test_a_call_that_leaves_out_another_argument_is_refused() -> None:
+    with pytest.raises(TypeError, match="missing a required argument: 'user'"):
+        cached(ttl=1, name="orders")(setting_keyword(lambda user, db: None)).key()
 
 
 def test_key_function_that_may_get_the_wrong_arguments_is_refused() -> None:

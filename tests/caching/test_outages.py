@@ -180,6 +180,11 @@ def test_error_of_the_cache_is_logged_once_or_raised(
     assert (client.dbsize(), active_leases(client)) == (0, 0)
 
 
+def test_warning_for_a_returned_coroutine_names_the_cause(client: redis.Redis, caplog: pytest.LogCaptureFixture) -> None:
+    cached(client, ttl=60, name="wrapper")(lambda: asyncio.sleep(0))().close()
+    assert "put @cached directly above the async def" in caplog.text
+
+
 def test_waiters_share_a_result_that_cannot_be_stored(client: redis.Redis, app: Application) -> None:
     calls = []
 

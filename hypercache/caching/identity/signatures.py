@@ -172,10 +172,14 @@ class _Wrapper:
             rest = rest[len(before) + 1 :]
         keywords = takewhile(lambda step: step.operation != "CALL_FUNCTION_EX", rest)
         named = [step for step in keywords if step.operation not in _PACKING]
-        if [step[:2] for step in named[-2:]] == [("LOAD", self._kwargs), ("DICT_MERGE", 1)]:
+        merge = [("LOAD", self._kwargs), ("DICT_MERGE", 1)]
+        if [step[:2] for step in named[-2:]] == merge:
             del named[-2:]
+        elif [step[:2] for step in named[:2]] == merge and named[-1].operation == "DICT_MERGE":
+            named = named[2:-1]
         # An explicit keyword is harmless, because a caller cannot pass it as well.
         is_keyword = bool(named) and named[0].operation == "CONSTANT" and named[0].argument in list(self._inner.parameters)
+        is_keyword |= bool(named) and named[-1].operation == "BUILD_CONST_KEY_MAP"  # several, before Python 3.14
         is_plain = not any(
             step.operation in ("DICT_UPDATE", "LIST_APPEND", "END") or step.argument == self._kwargs is not None for step in named
         )
@@ -201,6 +205,17 @@ class _Wrapper:
             if parameter is not None and parameter.default is not parameter.empty and parameter.name not in self._ignored:
                 return True
         return False
+
+
+def named_by_wrappers(function: Any, parameters: Collection[str]) -> set[str]:
+    """Return the parameters whose names occur in the code of a wrapper, which may therefore supply them by keyword."""
+    codes = (
+        each.__code__ if type(each) is FunctionType else getattr(type(each).__call__, "__code__", None)
+        for each in layers(function)[:-1]
+    )
+    constants = [step.argument for code in codes if code is not None for step in _steps(code) if step.operation == "CONSTANT"]
+    names = [name for each in constants for name in (each if type(each) is tuple else (each,))]
+    return {name for name in names if type(name) is str and name in parameters}
 
 
 def modifies(function: Any, parameters: Collection[str]) -> bool:
