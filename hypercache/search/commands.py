@@ -76,6 +76,9 @@ def ft_create(session: Session, args: list[bytes]) -> Any:
     require_key_access(session, catalog.prefixes.get(args[1], ()))
     definition = encode_definition(args[2:])
     schema = parse_schema(args[2:], partial(require_key_access, session))
+    # Not in `parse_schema`, which also reads the definitions that release 0.4.0 has stored.
+    if schema.is_json and not all(field.identifier for field in schema.fields.values()):
+        raise CommandError("ERR invalid JSONPath: it is empty; the root is '$'")
     if catalog.view.has_storage_tier:
         raise CommandError(STORAGE_TIER_ERROR)
 

@@ -177,6 +177,10 @@ def test_definition_is_refused_with_the_cause(shared: Any, definition: str, erro
     assert shared.ask("FT._LIST") == [b"idx"]
 
 
+def test_an_empty_path_is_refused(shared: Any) -> None:
+    assert "it is empty" in str(shared.ask("FT.CREATE", "new", "ON", "JSON", "SCHEMA", "", "AS", "a", "TAG"))
+
+
 def test_errors_that_clients_recognize(shared: Any) -> None:
     assert "Index already exists" in str(create(shared, "SCHEMA a TAG"))
     for command in ("FT.SEARCH nope *", "FT.INFO nope", "FT.DROPINDEX nope", "FT.DROPINDEX nope DD"):
