@@ -22,8 +22,8 @@ NOTICE: Final = "notice"
 _VERDICTS: Final = {CRITICAL: "unavailable", WARNING: "degraded", NOTICE: "healthy"}
 _DAY_SECONDS: Final = 86_400
 _NO_MAJORITY_ADVICE: Final = (
-    "if hypercache recover has been run on another node, empty this node's data directory and join that node. Otherwise start "
-    "the missing voters, or restore the network between them; if they are lost for good, run hypercache recover on one survivor"
+    "start the missing voters, or restore the network between them; if they are lost for good, run hypercache recover on one "
+    "survivor. But if hypercache recover has been run on another node, empty this node's data directory and join that node"
 )
 _VOTERS_ADVICE: Final = "check the network between the voters, and their logs"
 _DUPLICATE_ADVICE: Final = "stop this process; to add it as another node, empty its data directory first"

@@ -80,7 +80,8 @@ class Serving:
             return _SERVE
         if reason := self._first(Verdict.REFUSE, store, request):
             text = self._causes[reason.name].text
-            return Decision(Verdict.REFUSE, text, f"{reason.code} {text}")
+            sentence = f"this node {text.removeprefix('it ')}" if text.startswith("it ") else text
+            return Decision(Verdict.REFUSE, text, f"{reason.code} {sentence}")
         reason = self._first(Verdict.HOLD, store, request)
         return _SERVE if reason is None else Decision(Verdict.HOLD, self._causes[reason.name].text)
 

@@ -62,7 +62,7 @@ def test_the_primary_stops_running_scripts_before_it_is_replaced():
     client = cluster.client(primary)
     cluster.partition([primary], others_of(primary))
     cluster.wait(lambda: cluster.primary() != primary)
-    assert str(client.ask("EVAL", LOCK, 1, "lock", 1)).startswith("READONLY")
+    assert str(client.ask("EVAL", LOCK, 1, "lock", 1)).startswith("READONLY this node does not reach a majority")
 
 
 def test_sharding_on_keeps_scripts_available_without_a_majority():
