@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -203,6 +204,8 @@ async def test_very_slow_reader_is_not_disconnected(sockets: Sockets, epoll_loop
     remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.bufferSize = 16 * 1024
+    # Otherwise the kernel may enlarge the receive buffer until it takes all unsent bytes.
+    remote.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 128 * 1024)
     remote.transport.write(request(b"GET", b"k"))
     near = next(iter(factory))
     await until(lambda: near.describe()["omem"])
