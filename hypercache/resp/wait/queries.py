@@ -63,12 +63,15 @@ class Queries:
             # A proxy does not know whether the nodes have logs.
             arguments.append(REQUIRE_LOG)
 
-        def on_replies(replies: list[bytes], *, may_repeat: bool = name == COPIED) -> None:
-            if may_repeat and any(each.startswith(_UNKNOWN_REQUEST) for each in replies):
+        def on_counts(replies: list[bytes]) -> None:
+            done(least(map(_decode, replies)))
+
+        def on_replies(replies: list[bytes]) -> None:
+            if name == COPIED and any(each.startswith(_UNKNOWN_REQUEST) for each in replies):
                 # Release 0.4.0 and earlier take no token.
-                self._send(store, name, arguments[:1], partial(on_replies, may_repeat=False), node)
+                self._send(store, name, arguments[:1], on_counts, node)
             else:
-                done(least(map(_decode, replies)))
+                on_counts(replies)
 
         self._send(store, name, arguments, on_replies, node)
 
