@@ -339,20 +339,23 @@ class Epoch:
     def _progress(self, node: int | None = None) -> list[Effect]:
         """Serve once a majority is in sync. Once a majority of the planned nodes is too, require their acks and confirm them."""
         effects: list[Effect] = []
+        synced = {node}
         if self.phase is Phase.SETTLING and self._is_in_sync:
             self.phase = Phase.SERVING
+            # Other planned nodes may have got in sync during a pause.
+            synced.update(self.quorum.in_sync)
             effects.append(Serve())
         acting, quorum = self.acting, self.quorum
         if self.phase is Phase.SERVING and acting.planned:
             if quorum.planned:
-                joined = [node] if node in acting.planned and node not in self._confirmed else []
+                joined = [each for each in acting.planned if each in synced and each not in self._confirmed]
             elif is_majority(quorum.in_sync, acting.planned):
                 # From now on every change also needs a majority of the planned nodes. Some of them may lack earlier changes.
                 quorum.planned = acting.planned
                 joined = [each for each in acting.planned if each in quorum.in_sync]
             else:
                 joined = []
-            effects += [Confirm(each) for each in joined if each is not None]
+            effects += [Confirm(each) for each in joined]
             effects += self._report()
         return effects
 

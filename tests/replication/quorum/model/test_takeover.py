@@ -204,6 +204,19 @@ def test_primary_confirms_itself_if_it_stays_in_the_plan() -> None:
     assert epoch.confirmed(C) == [Ready(T + 1)]
 
 
+def test_planned_node_that_gets_in_sync_during_a_pause_is_confirmed_after_it() -> None:
+    epoch = serving((ME, A))
+    epoch.changed(Acting(T + 1, T, ME, (ME, A), (ME, C)))
+    assert epoch.record_synced_epoch(C, T) == [Confirm(ME), Confirm(C)]
+    epoch.confirmed(ME)
+    for restarted in (A, C):
+        epoch.record_synced_epoch(restarted, 0)
+    assert Pause() in epoch.changed(Acting(T + 2, T, ME, (ME, A), (ME, C)))
+    assert epoch.record_synced_epoch(C, T) == []
+    assert epoch.record_synced_epoch(A, T) == [Serve(), Confirm(C)]
+    assert epoch.confirmed(C) == [Ready(T + 2)]
+
+
 def test_node_that_lost_its_state_is_not_confirmed() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
