@@ -297,7 +297,9 @@ def run_tcl(suite: Suite, folder: Path, wanted: Sequence[str], known: Collection
     total_passed = total_skipped = 0
     for unit in wanted or units_of(suite):
         with start(folder, "always" if unit in ALWAYS_SYNCED else "everysec") as port:
-            command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--baseport", str(free_port()), "--durable"]
+            # The suite looks for a port near this one. It would not notice an outgoing connection in the ephemeral range.
+            base = 20_000 + free_port() % 10_000
+            command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--baseport", str(base), "--durable"]
             command += ["--tags", TAGS, "--timeout", str(TEST_SECONDS)]
             written = folder / f"{suite.package}-{unit.replace('/', '-')}.txt"
             with written.open("w") as output:
