@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import tempfile
 import time
 from contextlib import contextmanager
@@ -12,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from benchmarks.groups import fetched
-from benchmarks.processes import Server, answers, free_port, wait_for
+from benchmarks.processes import TWISTD, Server, answers, free_port, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,15 +26,17 @@ class Cluster:
     Args:
         directory: location of their data and logs.
         settings: ``section.key=value``, for all nodes. ``{id}`` in a value stands for the node's number, from 1.
+        twistd: the program that starts a node.
 
     Attributes:
         nodes: the running nodes.
     """
 
-    def __init__(self, directory: Path, *settings: str) -> None:
+    def __init__(self, directory: Path, *settings: str, twistd: str = TWISTD) -> None:
         self.nodes: list[Server] = []
         self._directory = directory
         self._settings = settings
+        self._twistd = twistd
         self._started: list[subprocess.Popen[bytes]] = []
         self._admin: dict[int, int] = {}
 
@@ -43,7 +44,7 @@ class Cluster:
         """Start another node and wait until it accepts clients. It may not have its slots yet."""
         number = len(self._started)
         resp, listen, admin = free_port(), free_port(), free_port()
-        command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "node"]
+        command = [self._twistd, "-n", "--pidfile=", "hypercache", "node"]
         command += [f"--resp={resp}", f"--listen={listen}", f"--admin={admin}", f"--data-dir={self._directory / str(number)}"]
         command += [word for each in (f"node.name=n{number}", *self._settings) for word in ("--set", each.format(id=number + 1))]
         if self.nodes:
@@ -91,10 +92,10 @@ class Cluster:
 
 
 @contextmanager
-def cluster(count: int, *settings: str) -> Iterator[Cluster]:
+def cluster(count: int, *settings: str, twistd: str = TWISTD) -> Iterator[Cluster]:
     """Run a cluster of ``count`` nodes. ``settings`` are ``section.key=value``, for all nodes."""
     with tempfile.TemporaryDirectory() as directory:
-        nodes = Cluster(Path(directory), *settings)
+        nodes = Cluster(Path(directory), *settings, twistd=twistd)
         try:
             for number in range(count):
                 nodes.add()

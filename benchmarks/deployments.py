@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import groupby
 from pathlib import Path
 from statistics import median
@@ -20,7 +20,7 @@ import msgspec
 from benchmarks import load
 from benchmarks.processes import CLIENT_CORE, cpu_seconds, pinned, proxy, wait_until_idle
 from benchmarks.report import Measurement
-from benchmarks.setups import LEVEL_DATABASES, OURS, PASSWORD, USER, Setup, installed_peers, primary_first, running
+from benchmarks.setups import LEVEL_DATABASES, OURS, PASSWORD, USER, Setup, builds, installed_peers, primary_first, running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -101,14 +101,17 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seco
         raise click.UsageError(f"There is no part {', '.join(unknown)}, but: {', '.join(SCENARIOS)}.")
     chosen = [each for name, each in SCENARIOS.items() if (name in only if only else each.is_default)]
     runs = Runs(rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS), depth)
-    print(f"Cells: ratio to the best peer ({' / '.join([OURS, *installed_peers()])}), in µs of CPU time unless noted.", flush=True)
+    print(
+        f"Cells: ratio to the best peer ({' / '.join([*builds(), *installed_peers()])}), in µs of CPU time unless noted.",
+        flush=True,
+    )
     figures = []
     for setup, scenarios in groupby(chosen, lambda each: each.setup):
         with running(setup) as systems:
             for scenario in scenarios:
                 try:
-                    with entry_first(scenario, systems[OURS]) as ours:
-                        for figure in runs.measure(scenario, systems | {OURS: ours}):
+                    with entries_first(scenario, systems) as entered:
+                        for figure in runs.measure(scenario, entered):
                             click.echo(f"{figure.what} {figure.at}: {figure}", err=True)
                             figures.append(figure)
                 except load.LoadError as error:
@@ -118,15 +121,17 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seco
 
 
 @contextmanager
-def entry_first(scenario: Scenario, nodes: list[Server]) -> Iterator[list[Server]]:
-    """Yield our processes, starting with the one that clients connect to."""
-    if scenario.entry == "proxy":
-        with proxy(nodes[0], pin=False) as server:
-            yield [server, *nodes]
-    elif scenario.entry == "any":
-        yield nodes
-    else:
-        yield primary_first(scenario.setup, nodes)[:: 1 if scenario.entry == "primary" else -1]
+def entries_first(scenario: Scenario, systems: Systems) -> Iterator[Systems]:
+    """Yield the processes of each system, starting with the one that clients connect to."""
+    entered = dict(systems)
+    with ExitStack() as stack:
+        for build, twistd in builds().items():
+            nodes = systems[build]
+            if scenario.entry == "proxy":
+                entered[build] = [stack.enter_context(proxy(nodes[0], pin=False, twistd=twistd)), *nodes]
+            elif scenario.entry != "any":
+                entered[build] = primary_first(scenario.setup, nodes)[:: 1 if scenario.entry == "primary" else -1]
+        yield entered
 
 
 class Runs:
@@ -195,7 +200,7 @@ def prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access
     """Create a system's store, script and keys. Return how its clients connect."""
     setup = scenario.setup
     login = [f"AUTH {USER} {PASSWORD}"] if setup.production else []
-    if scenario.level and name == OURS:
+    if scenario.level and name in builds():
         setup.client(servers[0]).execute_command("HYPERCACHE.STORE", "CREATE", scenario.level, "LEVEL", scenario.level)
         login.append(f"SELECT {LEVEL_DATABASES[scenario.level]}")
     access = load.Access(setup.tls, ";".join(login))

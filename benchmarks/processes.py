@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 REDIS_PROGRAM = os.environ.get("REDIS8_SERVER") or "redis-server"
+TWISTD = str(Path(sys.executable).with_name("twistd"))
 SERVER_CORE = 0
 CLIENT_CORE = min(1, (os.cpu_count() or 1) - 1)
 # Work counts as finished when the servers use less than this share of a core for this long.
@@ -100,11 +101,10 @@ def memcached(megabytes: int) -> Iterator[Server]:
 
 
 @contextlib.contextmanager
-def node(*options: str) -> Iterator[Server]:
+def node(*options: str, twistd: str = TWISTD) -> Iterator[Server]:
     """Run a HyperCache node."""
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory) / "log"
-        twistd = str(Path(sys.executable).with_name("twistd"))
         command = [twistd, "-n", "--pidfile=", "hypercache", "node", "--resp", "0", "--listen", "0", "--admin", "off"]
         with _running(pinned(SERVER_CORE, [*command, "--data-dir", f"{directory}/data", *options]), log) as process:
             wait_for(lambda: _READY.search(log.read_text()), "the node")
@@ -114,11 +114,11 @@ def node(*options: str) -> Iterator[Server]:
 
 
 @contextlib.contextmanager
-def proxy(behind: Server, *settings: str, pin: bool = True) -> Iterator[Server]:
+def proxy(behind: Server, *settings: str, pin: bool = True, twistd: str = TWISTD) -> Iterator[Server]:
     """Run a HyperCache proxy in front of a node."""
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory) / "log"
-        command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "proxy", "--resp", "0"]
+        command = [twistd, "-n", "--pidfile=", "hypercache", "proxy", "--resp", "0"]
         command += ["--listen", "0", "--admin", "off", "--join", f"127.0.0.1:{behind.cluster_port}"]
         command += [word for each in settings for word in ("--set", each)]
         command += ["--data-dir", f"{directory}/data"]
@@ -148,7 +148,7 @@ def twemproxy(behind: Server, directory: Path) -> Iterator[Server]:
 def storage_node(behind: Server, directory: Path) -> Iterator[None]:
     """Run a storage node for a cache node, on the client's core."""
     log = directory / "log"
-    command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "storage", "--admin", "off"]
+    command = [TWISTD, "-n", "--pidfile=", "hypercache", "storage", "--admin", "off"]
     command += ["--listen", str(free_port()), "--join", f"127.0.0.1:{behind.cluster_port}", "--data-dir", f"{directory}/data"]
     with _running(pinned(CLIENT_CORE, command), log):
         wait_for(lambda: " ready: " in log.read_text(), "the storage node")

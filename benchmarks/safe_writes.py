@@ -8,10 +8,10 @@ import click
 import msgspec
 
 from benchmarks import load
-from benchmarks.deployments import Runs, Scenario, entry_first, prepare
+from benchmarks.deployments import Runs, Scenario, entries_first, prepare
 from benchmarks.processes import wait_for, wait_until_idle
 from benchmarks.report import Measurement
-from benchmarks.setups import OURS, Setup, installed_peers, running
+from benchmarks.setups import Setup, builds, installed_peers, running
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -57,11 +57,11 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), seconds: float | Non
     """Return the median latency on one connection, and the CPU time per request with 50, for all cases or ``only`` some."""
     if unknown := [name for name in only if name not in CASES]:
         raise click.UsageError(f"There is no part {', '.join(unknown)}, but: {', '.join(CASES)}.")
-    print(f"Cells: ratio to the first peer ({' / '.join([OURS, *installed_peers()])}), in µs.", flush=True)
+    print(f"Cells: ratio to the first peer ({' / '.join([*builds(), *installed_peers()])}), in µs.", flush=True)
     figures: list[Measurement] = []
     for case in [each for name, each in CASES.items() if name in only or not only]:
-        with running(case.scenario.setup) as systems, entry_first(case.scenario, systems[OURS]) as ours:
-            figures += _measure(case, systems | {OURS: ours}, rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS))
+        with running(case.scenario.setup) as systems, entries_first(case.scenario, systems) as entered:
+            figures += _measure(case, entered, rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS))
     return figures
 
 
@@ -69,7 +69,7 @@ def _measure(case: Case, systems: Systems, rounds: int, seconds: float) -> Itera
     scenario, runs = case.scenario, Runs(rounds, seconds)
     command, request = [*scenario.requests.items()][-1]
     accesses = {name: prepare(scenario, name, servers) for name, servers in systems.items()}
-    requests = {name: request if name == OURS else case.peer_request for name in systems}
+    requests = {name: request if name in builds() else case.peer_request for name in systems}
     if case.syncs:
         _sync_each_write(scenario.setup, systems)
 
@@ -93,7 +93,7 @@ def _measure(case: Case, systems: Systems, rounds: int, seconds: float) -> Itera
 
 
 def _sync_each_write(setup: Setup, systems: Systems) -> None:
-    clients = [setup.client(server) for name, servers in systems.items() if name != OURS for server in servers]
+    clients = [setup.client(server) for name, servers in systems.items() if name not in builds() for server in servers]
     for client in clients:
         client.config_set("appendfsync", "always", "appendonly", "yes")
     wait_for(lambda: not any(each.info("persistence")["aof_rewrite_in_progress"] for each in clients), "the first AOF")

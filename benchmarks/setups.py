@@ -17,7 +17,7 @@ import msgspec
 import redis
 
 from benchmarks.clusters import cluster
-from benchmarks.processes import node, redis_server, wait_for
+from benchmarks.processes import TWISTD, node, redis_server, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -56,9 +56,20 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 @cache
+def builds() -> dict[str, str]:
+    """Return the ``twistd`` of this HyperCache and, if ``BASELINE_TWISTD`` names one, of another build."""
+    baseline = os.environ.get("BASELINE_TWISTD")
+    if baseline and not shutil.which(baseline):
+        raise SystemExit("BASELINE_TWISTD does not name a program")
+    return {OURS: TWISTD} | ({"baseline": baseline} if baseline else {})
+
+
+@cache
 def installed_peers() -> dict[str, str]:
-    """Return the programs of Valkey and Redis by name and version, such as ``Valkey 9.1.0``."""
-    found = {}
+    """Return the programs of Valkey and Redis by name and version, such as ``Valkey 9.1.0``. A baseline build replaces them."""
+    found: dict[str, str] = {}
+    if len(builds()) > 1:
+        return found
     for name, variable, default in (("Valkey", "VALKEY9_SERVER", "valkey-server"), ("Redis", "REDIS8_SERVER", "redis-server")):
         program = shutil.which(os.environ.get(variable) or default)
         if program is None and os.environ.get(variable):
@@ -80,7 +91,7 @@ def running(setup: Setup) -> Iterator[dict[str, list[Server]]]:
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
         directory = Path(name)
         _create_credentials(setup, directory)
-        systems = {OURS: stack.enter_context(_hypercache(setup, directory))}
+        systems = {build: stack.enter_context(_hypercache(setup, directory, twistd)) for build, twistd in builds().items()}
         for peer, program in installed_peers().items():
             systems[peer] = stack.enter_context(primary_with_replicas(setup, directory, program))
         if setup.production:
@@ -105,7 +116,7 @@ def _create_credentials(setup: Setup, directory: Path) -> None:
 
 
 @contextmanager
-def _hypercache(setup: Setup, directory: Path) -> Iterator[list[Server]]:
+def _hypercache(setup: Setup, directory: Path, twistd: str) -> Iterator[list[Server]]:
     settings = [f"cluster.sharding={setup.sharding}"] if setup.sharding else []
     if setup.production:
         settings += [
@@ -118,13 +129,13 @@ def _hypercache(setup: Setup, directory: Path) -> Iterator[list[Server]]:
         for section in ("resp_tls", "cluster_tls")[: setup.nodes]:
             settings += [f"{section}.certificate={directory}/node-{{id}}.pem", f"{section}.key={directory}/node-{{id}}.key"]
     if setup.nodes == 1:
-        with node(*(word for each in settings for word in ("--set", each.format(id=1)))) as server:
+        with node(*(word for each in settings for word in ("--set", each.format(id=1))), twistd=twistd) as server:
             yield [server]
         return
     if setup.tls:
         settings += [f"cluster_tls.ca={directory}/ca.pem", f"cluster.id={_CLUSTER_ID}", "node.id={id}"]
     settings.append("resp.stores=" + ",".join(f"{number}={level}" for level, number in LEVEL_DATABASES.items()))
-    with cluster(setup.nodes, *settings) as ours:
+    with cluster(setup.nodes, *settings, twistd=twistd) as ours:
         yield ours.nodes
 
 
