@@ -234,6 +234,7 @@ REPLICATION_OUTBOX_DISCOUNT_COUNT: Final = 16
 # How long a reply that is synced to disk also waits for a replica, while large changes are in transit.
 BULK_WAIT_SECONDS: Final = 60.0
 BULK_POLL_SECONDS: Final = 0.005
+# A node that counts its replicas for WAIT responds after this time, even if it still waits for acks.
 WAIT_RESPONSE_SECONDS: Final = 0.25
 WAIT_REPEATED_RESPONSE_SECONDS: Final = 1.0
 # A node keeps the positions of a WAIT for its next query for this long, and for this many WAITs. Beyond that it captures new ones.
@@ -245,7 +246,6 @@ WAIT_INTERRUPTED_MAX_COUNT: Final = 16
 # Changes are sent before this many scripts per second, and in a burst. Further scripts leave them to the send of each millisecond.
 SCRIPT_SENDS_PER_SECOND: Final = 500
 SCRIPT_SENDS_BURST_COUNT: Final = 200
-"""A node that counts its replicas for WAIT responds after this time, even if it still waits for acks."""
 REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 # If at least this many keys are queued, their records are sent in batches of up to this many records and about this many bytes.

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.task import deferLater
 
+from hypercache.core import COMPILED
 from hypercache.limits import SCRIPT_SENDS_BURST_COUNT
 from hypercache.serving import Event
 from tests.harness.simulated import SimulatedCluster
@@ -214,6 +215,21 @@ def test_a_flood_of_short_scripts_shares_units():
     replies = cluster.client(primary).send_all(*[("EVAL", LOCK, 1, number, 1) for number in range(count)])
     cluster.wait(lambda: len(replies) == count)
     assert position.last - before < count // 2
+
+
+@pytest.mark.skipif(not COMPILED, reason="only the compiled core knows which scripts are short")
+@pytest.mark.parametrize("has_run", [False, True])
+def test_a_flood_of_short_scripts_does_not_keep_writes_behind_a_new_or_slow_one(has_run):
+    cluster = scripted_cluster()
+    primary = cluster.primary()
+    client = cluster.client(primary)
+    digest = client.ask("SCRIPT", "LOAD", SLOW)
+    assert not has_run or client.ask("EVALSHA", digest, 1, "counter", 1_000_000) == 1
+    flood = [("EVAL", LOCK, 1, number, 1) for number in range(4 * SCRIPT_SENDS_BURST_COUNT)]
+    client.send_all(*flood, ("SET", "key", 1), ("EVALSHA", digest, 1, "counter", 10_000_000))
+    cluster.run(0.05)
+    assert cluster.node(primary).server.scheduler.suspended
+    assert [cluster.node(each).keyspace.stores["default"].get(b"key") for each in others_of(primary)] == [b"1"] * 2
 
 
 # Confirmations after a freeze

@@ -96,6 +96,9 @@ cdef enum:
     COMMAND_ARGUMENTS_MAX_COUNT = 64
     NUMBER_BUFFER_BYTES = 32
     TIMED_OPS_MAX_COUNT = 64
+    # Scripts are frequent above this many in a period of 2 ** 7 ms, which is 500 per second.
+    SCRIPT_PERIOD_BITS = 7
+    FREQUENT_SCRIPTS_COUNT = 64
     NESTED_MAX_COUNT = 16
     REPLY_MAX_BYTES = 4 << 20
 
@@ -165,6 +168,8 @@ cdef class CachedScript:
     cdef LuaRuntime runtime
     cdef readonly int place
     cdef bint named, is_plain, reads_only
+    # Whether the core has run it, and whether it was ever suspended then.
+    cdef bint has_run, is_slow
     cdef public bint used
 
     def __cinit__(self, LuaRuntime runtime, int index, bint named, bint is_plain, bint reads_only):
@@ -389,6 +394,10 @@ cdef class ScriptBatch:
     cdef LuaRuntime runtime
     # Whether blocked clients must be served now.
     cdef bint must_serve_blocked
+    # The selected script.
+    cdef CachedScript known
+    # The current period, and the numbers of scripts in it and in the one before.
+    cdef int64_t period, period_count, previous_count
 
     def __cinit__(self, SharedState core, tuple finders):
         self.core, self.finders, self.work = core, finders, self.run
@@ -439,8 +448,10 @@ cdef class ScriptBatch:
                 slot = slot_of(a[3 + i].ptr, a[3 + i].size)
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
                     return False
-        core.send_before_script(caller.last_ms)
-        known.used = True
+        # An extra send wakes the replicas. That is too costly before each of many short scripts.
+        if not self.count_script(caller.last_ms) or known.is_slow or not known.has_run:
+            core.send_before_script(caller.last_ms)
+        self.known, known.used, known.has_run = known, True, True
         self.runtime = runtime = known.runtime
         runtime.script, runtime.script_batch, runtime.bound, runtime.slot = script, self, bound, request.slot
         runtime.reads_only, runtime.wrote, runtime.ops_run_count = known.reads_only or not core.writes[op], False, 0
@@ -456,6 +467,15 @@ cdef class ScriptBatch:
             engine.table = caller.table
         return True
 
+    cdef inline bint count_script(self, int64_t now_ms) noexcept:
+        """Count a script that starts. Return whether scripts are frequent."""
+        cdef int64_t period = now_ms >> SCRIPT_PERIOD_BITS
+        if period != self.period:
+            self.previous_count = self.period_count if period == self.period + 1 else 0
+            self.period, self.period_count = period, 0
+        self.period_count += 1
+        return max(self.period_count, self.previous_count) > FREQUENT_SCRIPTS_COUNT
+
     def run(self):
         """Run the selected script and those that follow.
 
@@ -466,8 +486,10 @@ cdef class ScriptBatch:
         cdef LuaRuntime runtime
         cdef int64_t took, now
         cdef int pos, op
+        cdef CachedScript known
         while True:
-            runtime, op = self.runtime, self.requests[self.done].op
+            runtime, known, op = self.runtime, self.known, self.requests[self.done].op
+            self.known = None
             was_left = runtime.run_selected()
             # The script refers to its runtime. That cycle would keep the Lua state alive after SCRIPT FLUSH.
             runtime.script = None
@@ -479,6 +501,7 @@ cdef class ScriptBatch:
             for pos in range(runtime.ops_run_count):
                 core.record_time(runtime.ops_run[pos], 0 if was_left else took // runtime.ops_run_count)
             if was_left:
+                known.is_slow = True
                 return PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size)
             core.record_time(op, took)
             if took >= core.slow_ns:
