@@ -64,7 +64,10 @@ class ReplicaAcks(WriteHistory):
     def position(self) -> int:
         """Return the position in this node's stream that covers all its changes so far."""
         position = self._replicator.position
-        return position.last + 1 if self._changes.has_changed() else position.covering
+        if self._changes.has_changed():
+            # Keep it for the compiled core, which checks only the selected store for changes.
+            position.covering = position.last + 1
+        return position.covering
 
     def has_received(self, store: Any, node_id: int, position: int) -> bool | None:
         """Return whether this node has kept another's changes up to a position; None while a failover has yet to decide that."""

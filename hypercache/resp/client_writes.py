@@ -40,7 +40,7 @@ class FailureHistory(Protocol):
     own_id: int
     now_ms: int  # a time after all events so far, and before all later ones, whatever the wall clock does
 
-    def failures_since(self, since_ms: int) -> Iterable[NodeFailure]:
+    def failures_since(self, since_ms: int) -> list[NodeFailure]:
         """Return the failures after a time, oldest first."""
 
     def position(self) -> int:
@@ -183,10 +183,15 @@ class ClientWrites:
             failed = HERE if failure.node_id == history.own_id else failure.node_id
             for store, nodes in self.unconfirmed.items():
                 if failed in nodes or (failed == OTHERS and nodes):
-                    interrupted = self.interrupted.setdefault(store, [])
-                    interrupted.append(InterruptedWrites(failure, nodes.pop(failed, NO_POSITION)))
-                    if len(interrupted) > WAIT_INTERRUPTED_MAX_COUNT:
-                        interrupted[:] = [InterruptedWrites(failure, NO_POSITION)]
+                    self.add_interrupted(store, [InterruptedWrites(failure, nodes.pop(failed, NO_POSITION))])
+
+    def add_interrupted(self, store: str, writes: Iterable[InterruptedWrites]) -> None:
+        """Add to a store's interrupted writes. Beyond the limit, they are replaced by one entry that counts as lost."""
+        for each in writes:
+            interrupted = self.interrupted.setdefault(store, [])
+            interrupted.append(each)
+            if len(interrupted) > WAIT_INTERRUPTED_MAX_COUNT:
+                interrupted[:] = [InterruptedWrites(each.failure, NO_POSITION)]
 
     def failure_reported(self, store: str) -> None:
         """Record that WAIT has replied 0 because of a failure. The next one must check the interrupted writes."""

@@ -261,6 +261,34 @@ def test_a_wait_on_another_store_does_not_hide_a_lost_write(cluster):
     assert "may be lost" in str(client.ask("WAIT", 1, 500))
 
 
+WRITES_TO_DATABASE_1 = {
+    "MOVE": lambda key: ("MOVE", key, 1),
+    "COPY": lambda key: ("COPY", key, key, "DB", 1),
+    "script": lambda key: ("EVAL", "redis.call('SELECT', 1) return redis.call('INCR', KEYS[1])", 1, key),
+}
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize("kind", WRITES_TO_DATABASE_1)
+def test_a_repeated_wait_checks_a_write_that_came_from_another_store(kind, is_lost):
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    primary = cluster.primary()
+    client = cluster.client(primary % 3 + 1)
+    # The second time, the commands take the compiled path.
+    for key in ("first", "second"):
+        assert client.ask("SET", key, 1) == b"OK"
+        cluster.run(1.0)
+        if is_lost and key == "second":
+            withhold_from_replicas(cluster, primary)
+        assert client.ask(*WRITES_TO_DATABASE_1[kind](key)) == 1
+    cluster.run(1.0)
+    cluster.kill(primary)
+    cluster.run(10.0)
+    assert ask_all(cluster, client, ("SELECT", 1), ("WAIT", 1, 500)) == [b"OK", 0]
+    reply = client.ask("WAIT", 1, 500)
+    assert "may be lost" in str(reply) if is_lost else reply == 1
+
+
 @pytest.mark.parametrize("is_confirmed", [False, True])
 def test_a_repeated_wait_succeeds_if_the_failed_node_had_no_unconfirmed_write(cluster, is_confirmed):
     client = cluster.client(1)

@@ -87,6 +87,7 @@ class Scripting:
         self._cluster = server.cluster
         self._session: Session | None = None
         self._run: ScriptRun | None = None
+        self._has_selected = False  # whether a script has selected another store since the last `ended`
         # Deadline of the library that is being loaded.
         self._loading_until = 0.0
         self.scripts = ScriptCache(self._new_runtime)
@@ -189,6 +190,10 @@ class Scripting:
         """Handle the end of a script that the compiled core ran. Return True if it was suspended, so its reply is deferred."""
         self._run = None
         self._script_session().resp = 2
+        if self._has_selected and (copies := self._server.cluster.copies) is not None:
+            # The position in the script's reply must cover its writes to the other store.
+            copies.written.position()
+        self._has_selected = False
         return self._server.scheduler.suspended
 
     def _perform(self, session: Session, run: ScriptRun) -> bytes:
@@ -353,7 +358,7 @@ class Scripting:
             if run.owned is not None or self._owned(session) is not None or not all(map(_is_plain, (run.store, session.store))):
                 session.store = run.store
                 return False
-            run.store = session.store
+            run.store, self._has_selected = session.store, True
         return True
 
     def _check_command(self, run: ScriptRun, entry: Command | None, request: list[bytes]) -> str:

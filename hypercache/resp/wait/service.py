@@ -112,7 +112,7 @@ class WaitService:
         max_replicas, has_changed = written.max_replicas(store), written.has_changed(since_ms)
         # It is unknown whether a lost node replicated the writes that it accepted.
         if not max_replicas or (has_changed and written.may_have_lost(store, since_ms)):
-            writes.failure_reported(store.name)
+            self._report_failure(session, since_ms)
             count = 0
         elif store.name in writes.doubtful:
             return None
@@ -174,6 +174,21 @@ class WaitService:
         self._queries.count_durable(store, wanted, seconds, token, done)
 
     # Writes on failed nodes
+
+    def _report_failure(self, session: Session, since_ms: int) -> None:
+        """Record that a client gets 0 because of the failures since a time.
+
+        Without other writes to the store, it may be waiting for those that have reached it from another, as MOVE and scripts can.
+        """
+        writes, name = session.writes, session.store.name
+        writes.follow_failures()
+        if writes.interrupted and not writes.unconfirmed.get(name):
+            failures = self.written.failures_since(since_ms)
+            for other, interrupted in list(writes.interrupted.items()):
+                store = session.keyspace.named(other)
+                if other != name and store is not None and self.written.guaranteed_replicas(store) is None:
+                    writes.add_interrupted(name, [each for each in interrupted if each.failure in failures])
+        writes.failure_reported(name)
 
     def _check_survival(self, waiter: _Waiter) -> None:
         """Count the copies only if all the client's writes on failed nodes have survived: no count would include a lost one."""
@@ -269,7 +284,7 @@ class WaitService:
             if is_lost:
                 # This reply reports the loss, so the next command covers only later writes.
                 waiter.set_since(written.now_ms)
-                writes.failure_reported(store.name)
+                self._report_failure(waiter.session, waiter.since_ms)
             elif reached.replicas:
                 writes.confirmed(store.name)
             is_met = reached.local >= round_.wanted.local and reached.replicas >= wanted
