@@ -19,6 +19,7 @@ from hypercache.persistence.manifest import Manifest
 from hypercache.persistence.raft.records import ADVICE
 from hypercache.raft_stores.gateway import Gateway
 from hypercache.raft_stores.libraries import ClusterLibraries
+from hypercache.raft_stores.log_clock import LogClock
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.maintenance import RaftMaintenance
 from hypercache.raft_stores.metadata import ClusterMetadata
@@ -85,7 +86,8 @@ class RaftWiring:
             events=lambda: keyspace.events if control.leads else None,
         )
         read_sets = ReadSetCheck(lambda index, max_count: control.proposals_after(index, max_count))
-        machine = ClusterMachine(sharding.control_machine, raft_stores, wall, rng, lambda: keyspace.importing, read_sets)
+        log_clock = LogClock(wall, reactor.seconds, lambda: raft_stores.now_ms)
+        machine = ClusterMachine(sharding.control_machine, raft_stores, log_clock, rng, lambda: keyspace.importing, read_sets)
         control: ControlPlane = make_control(machine)
         self.control = control
         self._identity = identity = control.identity
@@ -107,9 +109,9 @@ class RaftWiring:
             # A founder serves clients shortly before it has committed its level.
             level = FEATURE_LEVEL
         self.features = FeatureGate(identity.node_id, level=level, hold=hold)
-        self.gateway = self._make_gateway(sharding.serving, raft_stores, reactor, wall)
+        self.gateway = self._make_gateway(sharding.serving, raft_stores, reactor, log_clock)
         self.metadata = self._make_metadata(log, reactor, store_plugins or {}, recovered)
-        self._maintenance = RaftMaintenance(control, raft_stores, reactor, wall)
+        self._maintenance = RaftMaintenance(control, raft_stores, reactor, log_clock)
         machine.on_control.subscribe(
             self._update_features,
             # The stores precede the ring: the slot comparison that a ring change triggers skips stores that do not exist yet.
