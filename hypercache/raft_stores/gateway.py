@@ -6,6 +6,7 @@ The writes of one reactor iteration share one proposal, and its reads share one 
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -136,7 +137,7 @@ class Gateway:
         """Queue commands to be applied in order, without interleaving (`hypercache.resp.contracts.StoreLog.write`)."""
         if self._reservations.active:
             keys = {key for request in requests for key in written_by(request)}
-            self._reservations.wait(store, keys, partial(self._queue, store, resp, requests, done, runs))
+            self._reservations.wait(store, keys, partial(self._queue, store, resp, requests, done, runs, self._clock.seconds()))
         else:
             self._queue(store, resp, requests, done, runs)
 
@@ -145,13 +146,21 @@ class Gateway:
         return None if self.write_refusal() else Reservation(self._reservations, store, self._queue, self._clock)
 
     def _queue(
-        self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1
+        self,
+        store: int,
+        resp: int,
+        requests: list[list[bytes]],
+        done: Callable[[Sequence[bytes] | str], None],
+        runs: int = 1,
+        arrived_at: float = inf,
     ) -> None:
         unit = encode_unit(store, resp, requests)
         if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
             self._propose()
         if not self._units:
             self._queued_at = self._clock.seconds()
+        if arrived_at < self._queued_at:
+            self._queued_at = arrived_at
         self._units.append(unit)
         self._queued_batches += runs
         self._writers.append((len(requests), done))

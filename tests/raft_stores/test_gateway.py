@@ -34,7 +34,7 @@ class Another:
 
     def __init__(self, node: RaftNode, store: str = "accounts") -> None:
         client = node.client
-        session = Session(2, client.keyspace, client.server, client.now_ms)
+        self.session = session = Session(2, client.keyspace, client.server, client.now_ms)
         session.store = node.store(store)
         self.engine = engine_for(session, client.server.table, RequestParser())
         self.node = node

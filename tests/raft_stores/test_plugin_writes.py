@@ -12,11 +12,12 @@ import pytest
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.limits import RAFT_PLUGIN_GROUP_MAX_COUNT, RAFT_RETRY_PRIORITY_SECONDS
 from hypercache.raft_stores.batches import batch_entry, encode_unit
+from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.raft_stores.read_sets import log_mark
 from hypercache.resp import built_in_commands
 from hypercache.resp.execution.batch import batch_request
 from hypercache.resp.pubsub.keyspace_events import notify
-from hypercache.resp.replies import NIL2, OK, array, bulk, integer
+from hypercache.resp.replies import NIL2, OK, array, bulk, error, integer
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.values import Opaque, ValueType, encoded, registry
@@ -239,6 +240,20 @@ def test_connections_that_write_the_same_key_share_a_proposal() -> None:
     node.turn()
     assert [other.raw(b"") for other in others] == [integer(count) for count in range(1, 21)]
     assert len(node.log.entries) == 1 + 1
+
+
+@pytest.mark.parametrize("abandoned", range(3))
+def test_a_command_that_its_sender_may_have_given_up_is_left_out_of_a_shared_proposal(abandoned: int) -> None:
+    node = started()
+    others = [Another(node) for _ in range(3)]
+    for other in others:
+        other.raw(request("TALLY.ADD", "k"))
+    others[abandoned].session.interruption = lambda: NO_LEADER
+    node.turn()
+    expected = [integer(1), integer(2)]
+    expected.insert(abandoned, error(NO_LEADER))
+    assert [other.raw(b"") for other in others] == expected
+    assert node.run("TALLY.GET", "k") == integer(2)
 
 
 @pytest.mark.parametrize("mark", [b"stale", log_mark(0, 0)])

@@ -14,7 +14,7 @@ import msgspec
 from hypercache.limits import RAFT_PLUGIN_GROUP_MAX_BYTES, RAFT_PLUGIN_GROUP_MAX_COUNT
 from hypercache.resp.metadata.traits import RESTORES_DUMP
 from hypercache.resp.placement import key_positions
-from hypercache.resp.replies import OK
+from hypercache.resp.replies import OK, error
 from hypercache.resp.session import Session, internal_session
 from hypercache.values.rdb import module_code
 from hypercache.values.rdb_modules import foreign_type
@@ -75,14 +75,20 @@ class PluginWrites:
             drafted[:] = _draft(internal, jobs)
             return OK
 
+        def interruption() -> str:
+            return next(filter(None, (job.session.interruption() for job in jobs)), "")
+
         def on_outcome(outcome: bytes) -> None:
-            # An error answers all waiting commands: each further attempt could take another timeout.
-            replies = drafted if outcome == OK else [outcome] * sum(len(job.commands) - len(job.replies) for job in jobs)
-            finished = []
-            for reply in replies:
-                jobs[0].replies.append(reply)
-                if len(jobs[0].replies) == len(jobs[0].commands):
-                    finished.append(jobs.popleft())
+            if outcome == OK:
+                finished = _hand_out(drafted, jobs)
+            else:
+                # Any other error answers all waiting commands: each further attempt could take another timeout.
+                finished = [job for job in jobs if outcome == error(job.session.interruption())] or list(jobs)
+                for job in finished:
+                    job.replies += [outcome] * (len(job.commands) - len(job.replies))
+                remaining = [job for job in jobs if len(job.replies) < len(job.commands)]
+                jobs.clear()
+                jobs.extend(remaining)
             if jobs:
                 self._start(group)
             else:
@@ -92,9 +98,19 @@ class PluginWrites:
 
         # The run has its own session, because a client may disconnect meanwhile.
         session = internal_session(first.server, store, first.last_ms)
-        session.import_source = import_source
+        session.import_source, session.interruption = import_source, interruption
         assert store.log is not None, "only Raft stores have drafts"
         store.log.wait_for_retries(keys, lambda: session.server.scripting.attempt(session, {}, keys, work, on_outcome))
+
+
+def _hand_out(replies: Sequence[bytes], jobs: deque[_Job]) -> list[_Job]:
+    """Give replies to the first jobs. Remove and return those that are complete."""
+    finished = []
+    for reply in replies:
+        jobs[0].replies.append(reply)
+        if len(jobs[0].replies) == len(jobs[0].commands):
+            finished.append(jobs.popleft())
+    return finished
 
 
 def _draft(internal: Session, jobs: Sequence[_Job]) -> list[bytes]:
