@@ -18,6 +18,7 @@ from hypercache.cluster_state import ring_actions
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
+from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
@@ -37,6 +38,7 @@ from hypercache.resp.state.admission import CommandAdmission
 from hypercache.resp.wait import service as wait_service
 from hypercache.resp.wait.queries import Queries
 from hypercache.roles.wiring.routing import RoutingWiring
+from hypercache.routing.command_handler import CommandHandler
 from hypercache.serving import Serving, Verdict
 from hypercache.slots import SLOTS
 from hypercache.store import Store
@@ -274,3 +276,13 @@ def a_proxy_does_not_notice_its_freeze() -> list[Any]:
 @mutant
 def quorum_replicas_check_stamps_against_the_wall_clock() -> list[Any]:
     return [patch.object(QuorumReplica, "_latest_ms", lambda self: self._store.now_ms)]
+
+
+@mutant
+def a_stopping_node_accepts_the_commands_of_proxies() -> list[Any]:
+    return [patch.object(CommandHandler, "_refusal", lambda self, store: "")]
+
+
+@mutant
+def only_the_periodic_check_expires_the_keys_of_raft_stores() -> list[Any]:
+    return [patch.object(ReadBarrier, "_indexed", lambda self, failure, done: self._reading.pop(done, None) and done(failure))]

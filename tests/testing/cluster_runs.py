@@ -78,6 +78,8 @@ SCENARIOS: Final = {
     incident("writes_before_script"): ("earlier_changes_wait_behind_a_script",),
     incident("subscribe_after_freeze"): ("subscribe_is_confirmed_right_after_a_freeze", "a_proxy_does_not_notice_its_freeze"),
     incident("clock_step"): ("quorum_replicas_check_stamps_against_the_wall_clock",),
+    incident("stop_of_leader"): ("a_stopping_node_accepts_the_commands_of_proxies",),
+    incident("expiry_in_restart"): ("only_the_periodic_check_expires_the_keys_of_raft_stores",),
 }
 
 

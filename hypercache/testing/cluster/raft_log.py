@@ -20,6 +20,7 @@ from hypercache.errors import NotLeaderError, OutcomeUnknownError
 from hypercache.listeners import Listeners
 from hypercache.raft import Configuration, ProgressState, State
 from hypercache.releases import FEATURE_LEVEL
+from hypercache.serving import Verdict
 
 if TYPE_CHECKING:
     import random
@@ -115,9 +116,11 @@ class GroupMember:
     def campaign(self) -> None:
         """Do nothing: `SimulatedLog` elects the leader."""
 
-    def propose(self, data: bytes, admit: object = None) -> Deferred[bytes]:
-        """Propose an entry. Fires with its result when this node has applied it. Only raft stores pass ``admit``."""
-        return self._log.propose(self, data)
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
+        """Propose an entry, once ``admit`` allows it. Fires with its result when this node has applied it."""
+        result: Deferred[bytes] = Deferred()
+        self._log.propose(self, data, result, admit)
+        return result
 
     def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
         """Return the index and data of the stores' entries after an index; None if more than ``max_count`` entries follow it."""
@@ -250,11 +253,17 @@ class SimulatedLog:
 
     # Requests from members
 
-    def propose(self, member: GroupMember, data: bytes) -> Deferred[bytes]:
+    def propose(self, member: GroupMember, data: bytes, result: Deferred[bytes], admit: Callable[[], Verdict] | None) -> None:
         """Deliver a proposal to the leader after a delay."""
-        result: Deferred[bytes] = Deferred()
-        self._clock.schedule(self._latency() + self._commit_latency(member), self._decide, member, data, result)
-        return result
+        if self.members.get(member.node_id, member) is not member:
+            return
+        verdict = Verdict.SERVE if admit is None else admit()
+        if verdict is Verdict.SERVE:
+            self._clock.schedule(self._latency() + self._commit_latency(member), self._decide, member, data, result)
+        elif verdict is Verdict.REFUSE:
+            self._clock.schedule(self._latency(), _reject, member, self, result, NotLeaderError(0))
+        elif member.node_id in self.members:
+            self._clock.schedule(_POLL_INTERVAL_SECONDS, self.propose, member, data, result, admit)
 
     def change_members(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
         """Change the members after a delay."""
@@ -334,9 +343,9 @@ class SimulatedLog:
     def _now_ms(self) -> int:
         return max(self.times_ms[-1], int((EPOCH_SECONDS + self._clock.seconds() + self.ahead) * 1000))
 
-    def _record_entry(self) -> None:
+    def _record_entry(self, *, has_time: bool = True) -> None:
         self.terms.append(self.term)
-        self.times_ms.append(self._now_ms())
+        self.times_ms.append(self._now_ms() if has_time else self.times_ms[-1])
         self._states.append(self.state)
         for node in list(self.members):
             self._push(node)
@@ -391,8 +400,8 @@ class SimulatedLog:
         if self.deposed_leader == leader:
             self.deposed_leader = 0
         self.term += 1
-        # The new leader's no-op entry.
-        self._record_entry()
+        # The new leader's no-op entry, which expires no key.
+        self._record_entry(has_time=False)
 
     def _has_majority(self, node: int) -> bool:
         voters = self.configuration.voters

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 INCIDENTS: Final = (
     *("pooled_wait", "slow_link", "replicated_write", "lost_write", "lock_in_partition", "proxy_in_partition"),
     *("frozen_receiver", "cut_link", "writes_before_script", "subscribe_after_freeze", "clock_step"),
+    *("stop_of_leader", "expiry_in_restart"),
 )
 
 _SHARDED: Final = "sharded"
@@ -166,6 +167,20 @@ class Incidents(Episodes):
             self._require(replies == [b"OK"] * 3, f"the replies to SET are {replies}")
             self._recover()
 
+    def _stop_of_leader(self) -> None:
+        """The clients of a proxy get no error from a raft store while its leader stops gracefully."""
+        world, key = self._world, self._key()
+        for victim in world.hosts.values():
+            self._describe(f"{victim.name} stops")
+            world.log.transfer(world.log.members[world.log.leader], victim.number)
+            self._recover()
+            with closing(self._connect(self._proxy(), RAFT)) as client:
+                world.clock.schedule(self._random.uniform(0.0, 0.05), victim.stop)
+                while victim.alive:
+                    reply = self._ask(client, b"INCR", key)
+                    self._require(isinstance(reply, int), f"INCR replies {reply}")
+            self._recover()
+
     # Abandoned writes
 
     def _frozen_receiver(self) -> None:
@@ -275,6 +290,26 @@ class Incidents(Episodes):
             world.clock.advance(_RECOVERY_SECONDS / 2)
             replies = [(self._ask(client, b"SET", key, b"2"), self._ask(client, b"WAIT", b"2", b"1000")) for key in keys]
         self._require(replies[1:] == [(b"OK", 2)] * len(keys[1:]), f"SET and WAIT reply {replies}")
+
+    def _expiry_in_restart(self) -> None:
+        """No read of a raft store returns a key that has expired while all nodes were down."""
+        world, key = self._world, self._key()
+        # Not PX, which counts from the log's time. That is ahead after the clocks have stepped back.
+        self._insist(self._node(), RAFT, b"SET", key, b"1", b"PXAT", b"%d" % (self._node().wall() * 1000 + 1000))
+        for host in world.hosts.values():
+            host.die(durable=True)
+        world.clock.advance(self._random.uniform(1.2, 5.0))
+        for host in world.hosts.values():
+            host.start()
+        with closing(PersistentClient(world, self._node())) as client:
+            # Only the first reads after the election precede the leader's next entry.
+            end, value = world.clock.seconds() + _RECOVERY_SECONDS, b""
+            while value is not None:
+                self._require(value != b"1" and world.clock.seconds() < end, f"GET replies {value!r}")
+                replies = client.send([(b"SELECT", RAFT.encode()), (b"GET", key)])
+                while len(replies) < 2:
+                    world.clock.advance(0.002)
+                value = replies[1] if replies[0] == b"OK" else replies[0]
 
     # Machines and faults
 
