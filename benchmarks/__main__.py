@@ -14,6 +14,7 @@ import msgspec
 from benchmarks.report import Measurement, Row, machine, print_figures, print_table
 
 NAMES = (
+    "commands",
     "deployments",
     "safe_writes",
     "peers",
@@ -50,18 +51,22 @@ _MODULES = {"json": "json_documents"}
 @click.option(
     "--rounds",
     type=click.IntRange(1),
-    help="Rounds per median.  [default: 5; deployments, safe_writes, transfer, workers 3; eviction 15; --quick 1]",
+    help="Rounds per median.  [default: 5; commands, deployments, safe_writes, transfer, workers 3; eviction 15; --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
-@click.option("--markdown", is_flag=True, help="Print the table as Markdown (deployments, safe_writes, peers).")
+@click.option("--markdown", is_flag=True, help="Print the tables as Markdown.")
 @click.option(
-    "--only", multiple=True, metavar="PART…", help="Measure only these parts, such as tls (deployments) or cpu (eviction)."
+    "--only", multiple=True, metavar="PART…", help="Measure only these parts, such as HSET (commands) or tls (deployments)."
 )
-@click.option("--depth", type=click.Choice(["1", "16", "100"]), help="Measure only this pipeline depth (deployments, peers).")
+@click.option(
+    "--depth", type=click.Choice(["1", "16", "100"]), help="Measure only this pipeline depth (commands, deployments, peers)."
+)
 @click.option("--clients", default="1,64", show_default=True, help="The numbers of clients (consensus).")
 @click.option(
-    "--seconds", type=click.FloatRange(0, min_open=True), help="The length of one run (deployments, safe_writes, consensus)."
+    "--seconds",
+    type=click.FloatRange(0, min_open=True),
+    help="The length of one run (commands, deployments, safe_writes, consensus).",
 )
 @click.option(
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
@@ -90,6 +95,7 @@ def main(
     # Parts may be separated by spaces or commas.
     selection = {"only": [part for word in (*only, *parts) for part in word.split(",") if part], "depth": int(depth or 0)}
     options: dict[str, dict[str, Any]] = {
+        "commands": selection | {"seconds": seconds},
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
@@ -106,8 +112,8 @@ def main(
     if figures := [row for row in rows if isinstance(row, Measurement)]:
         print_figures(figures, markdown)
         print(f"Measured on {machine(figures)}.")
-    if others := [row for row in rows if isinstance(row, Row)]:
-        print_table(others)
+    if others := [row for row in rows if isinstance(row, Row) and not row.is_detail]:
+        print_table(others, markdown)
     if file:
         Path(file).write_bytes(msgspec.json.format(msgspec.json.encode(rows)))
 

@@ -7,11 +7,13 @@
        -l LOGIN    requests to send on each new connection, each of which has one reply
        -n, -r      open a new connection for each batch: with a full handshake, or with the last TLS session
        -s SECONDS  send no more batches after this time
+       -c SECONDS  send no more batches after the servers have used this CPU time
+       -w SECONDS  how long to wait before reading the CPU time; by default one tick of the kernel
 
    PIDS lists the server processes, separated by commas. The request is read from standard input, and produces REPLIES replies. A run
    of 16 # stands for a key: all KEYS keys are used once, in random order, before any is repeated. A run of 16 @ repeats the previous
-   key. Each connection sends a batch of DEPTH requests, and the next batch when all are answered and PAUSE_US have passed. SIGTERM
-   ends the run early. */
+   key. A run of 16 % is a number that is higher in each request, and in each run with a higher SEED. Each connection sends a batch of
+   DEPTH requests, and the next batch when all are answered and PAUSE_US have passed. SIGTERM ends the run early. */
 
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -27,7 +29,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { REQUEST_MAX_BYTES = 1 << 18, KEY_BYTES = 16, KEY_DIGITS = 8, LINE_MAX_BYTES = 512, READ_BYTES = 1 << 18, EVENTS_COUNT = 256 };
+enum { REQUEST_MAX_BYTES = 1 << 21, KEY_BYTES = 16, LINE_MAX_BYTES = 512, READ_BYTES = 1 << 18, EVENTS_COUNT = 256 };
 enum { TICK_MAX_US = 10 * 1000, SILENCE_MAX_MS = 300 * 1000, RUN_MAX_SECONDS = 900, SERVERS_MAX_COUNT = 16 };
 enum { SSL_CTRL_SET_GROUPS_LIST = 92 };
 
@@ -50,9 +52,11 @@ static void (*SSL_free)(void *), (*SSL_SESSION_free)(void *);
 static void *tls_context, *tls_session;
 
 static char *batch; /* the request, DEPTH times */
-static size_t batch_bytes;
+static size_t batch_bytes, request_bytes;
 static char **key_positions; /* in the batch */
-static char *is_repeated;    /* whether each repeats the previous key */
+static char *placeholders;   /* the character of each: #, @ or % */
+static uint64_t counter;     /* the number of the batch's first request */
+static useconds_t settle_us = TICK_MAX_US;
 static long positions_count, depth, replies_each;
 static uint32_t *order; /* permutation of the keys */
 static long keys_count, next_key;
@@ -103,12 +107,16 @@ static double seconds_of(clockid_t clock) {
     return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
 }
 
-/* The kernel updates a process's CPU time when it sleeps, or at the next tick at the latest. */
 static double server_cpu_seconds(void) {
     double total = 0;
-    usleep(TICK_MAX_US);
     for (int i = 0; i < servers_count; i++) total += seconds_of(server_clocks[i]);
     return total;
+}
+
+/* The kernel updates a process's CPU time when it sleeps, or at the next tick at the latest. */
+static double settled_cpu_seconds(void) {
+    usleep(settle_us);
+    return server_cpu_seconds();
 }
 
 static int compare_floats(const void *a, const void *b) {
@@ -124,12 +132,12 @@ static void count_replies(struct connection *conn, char *ptr, char *end) {
         ptr += passed;
         char *newline = ptr < end ? memchr(ptr, '\n', (size_t)(end - ptr)) : NULL;
         if (!newline) break;
-        if (*ptr == '$' && ptr[1] != '-')
+        if ((*ptr == '$' || *ptr == '=') && ptr[1] != '-')
             conn->skipped = atol(ptr + 1) + 2;
         else if (*ptr == 'V')
             conn->skipped = atol(ptr + 3) + 2;
-        else if (*ptr == '*' && ptr[1] != '-')
-            conn->awaited += atol(ptr + 1);
+        else if ((*ptr == '*' || *ptr == '~' || *ptr == '%') && ptr[1] != '-')
+            conn->awaited += atol(ptr + 1) * (*ptr == '%' ? 2 : 1);
         else if (*ptr == '-' || *ptr == 'C' || *ptr == 'S' || (*ptr == 'E' && ptr[1] == 'R')) {
             *newline = 0;
             fail("the server answers", ptr);
@@ -178,16 +186,17 @@ static void prepare_batch(void) {
     static char request[REQUEST_MAX_BYTES];
     size_t size = fread(request, 1, sizeof request, stdin);
     if (!size || size == sizeof request) fail("the request", size ? "is too long" : "is missing");
+    request_bytes = size;
     batch_bytes = size * (size_t)depth;
     batch = malloc(batch_bytes);
     key_positions = malloc(sizeof *key_positions * (batch_bytes / KEY_BYTES + 1));
-    is_repeated = malloc(batch_bytes / KEY_BYTES + 1);
+    placeholders = malloc(batch_bytes / KEY_BYTES + 1);
     order = malloc(sizeof *order * (size_t)keys_count);
-    if (!batch || !key_positions || !is_repeated || !order) fail("load", "out of memory");
+    if (!batch || !key_positions || !placeholders || !order) fail("load", "out of memory");
     for (long i = 0; i < depth; i++) memcpy(batch + size * (size_t)i, request, size);
     for (char *ptr = batch; ptr + KEY_BYTES <= batch + batch_bytes; ptr++)
-        if (!memcmp(ptr, "################", KEY_BYTES) || (positions_count && !memcmp(ptr, "@@@@@@@@@@@@@@@@", KEY_BYTES))) {
-            is_repeated[positions_count] = *ptr == '@';
+        if ((*ptr == '#' || *ptr == '@' || *ptr == '%') && !memcmp(ptr, ptr + 1, KEY_BYTES - 1)) {
+            placeholders[positions_count] = *ptr;
             key_positions[positions_count++] = memset(ptr, '0', KEY_BYTES);
         }
 }
@@ -228,15 +237,16 @@ static void close_connection(struct connection *conn) {
 }
 
 static void send_batch(struct connection *conn) {
+    uint64_t key = 0;
     for (long i = 0; i < positions_count; i++) {
-        if (is_repeated[i]) {
-            memcpy(key_positions[i], key_positions[i - 1], KEY_BYTES);
-            continue;
+        if (placeholders[i] == '#') {
+            key = order[next_key];
+            if (++next_key == keys_count) next_key = 0;
         }
-        uint32_t number = order[next_key];
-        if (++next_key == keys_count) next_key = 0;
-        for (int digit = KEY_BYTES; digit-- > KEY_BYTES - KEY_DIGITS; number /= 10) key_positions[i][digit] = (char)('0' + number % 10);
+        uint64_t number = placeholders[i] == '%' ? counter + (size_t)(key_positions[i] - batch) / request_bytes : key;
+        for (int digit = KEY_BYTES; digit--; number /= 10) key_positions[i][digit] = (char)('0' + number % 10);
     }
+    counter += (uint64_t)depth;
     conn->sent_at = seconds_of(CLOCK_MONOTONIC);
     if (reconnects) {
         close_connection(conn);
@@ -246,12 +256,14 @@ static void send_batch(struct connection *conn) {
 }
 
 int main(int argc, char **argv) {
-    double max_seconds = RUN_MAX_SECONDS;
-    for (int option; (option = getopt(argc, argv, "tl:nrs:")) != -1;) {
+    double max_seconds = RUN_MAX_SECONDS, max_cpu_seconds = 0;
+    for (int option; (option = getopt(argc, argv, "tl:nrs:c:w:")) != -1;) {
         if (option == 't') load_openssl();
         if (option == 'l') login = optarg;
         if (option == 'n' || option == 'r') reconnects = 1, resumes = option == 'r';
         if (option == 's') max_seconds = atof(optarg);
+        if (option == 'c') max_cpu_seconds = atof(optarg);
+        if (option == 'w') settle_us = (useconds_t)(atof(optarg) * 1e6);
         if (option == '?') exit(1);
     }
     if (argc - optind != 9) fail("load", "nine arguments are needed");
@@ -270,6 +282,7 @@ int main(int argc, char **argv) {
     signal(SIGPIPE, SIG_IGN);
     prepare_batch();
     shuffle((uint64_t)atol(argv[6]));
+    counter = UINT64_C(1000000000000000) + (uint64_t)atol(argv[6]) * 1000000000;
     struct connection *all = calloc((size_t)connections, sizeof *all);
     float *latencies = malloc(sizeof *latencies * (size_t)(batches + 1));
     if (!all || !latencies) fail("load", "out of memory");
@@ -282,7 +295,7 @@ int main(int argc, char **argv) {
         while (!read_replies(conn)) continue;
     }
 
-    double server_start = server_cpu_seconds(), own_start = seconds_of(CLOCK_PROCESS_CPUTIME_ID), start = seconds_of(CLOCK_MONOTONIC);
+    double server_start = settled_cpu_seconds(), own_start = seconds_of(CLOCK_PROCESS_CPUTIME_ID), start = seconds_of(CLOCK_MONOTONIC);
     long sent = 0, done = 0;
     printf("%.9f\n", server_start);
     fflush(stdout);
@@ -298,12 +311,13 @@ int main(int argc, char **argv) {
             latencies[done++] = (float)(now - conn->sent_at);
             if (pause) usleep((useconds_t)pause);
             if (sent == batches || stopped || now - start > max_seconds) continue;
+            if (max_cpu_seconds && server_cpu_seconds() - server_start > max_cpu_seconds) continue;
             send_batch(conn);
             sent++;
         }
     }
     double seconds = seconds_of(CLOCK_MONOTONIC) - start, own_seconds = seconds_of(CLOCK_PROCESS_CPUTIME_ID) - own_start;
-    double server_seconds = server_cpu_seconds() - server_start;
+    double server_seconds = settled_cpu_seconds() - server_start;
     qsort(latencies, (size_t)done, sizeof *latencies, compare_floats);
     printf("{\"requests\": %ld, \"seconds\": %.9f, \"cpu_seconds\": %.9f, ", done * depth, seconds, server_seconds);
     printf("\"own_cpu_seconds\": %.9f, \"median_seconds\": %.9f, \"p99_seconds\": %.9f, \"longest_seconds\": %.9f}\n", own_seconds,

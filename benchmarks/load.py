@@ -90,6 +90,8 @@ def ask(
     access: Access = _PLAIN,
     seconds: float | None = None,
     others: Sequence[Server] = (),
+    settle_seconds: float | None = None,
+    cpu_max_seconds: float | None = None,
 ) -> Result:
     """Send a request repeatedly.
 
@@ -104,9 +106,12 @@ def ask(
         access: how to connect.
         seconds: stop after this time, even if requests are left.
         others: more processes whose CPU time counts as the server's.
+        settle_seconds: the pause before each reading of the CPU time, if a short one suffices for the servers to fall asleep.
+        cpu_max_seconds: stop when the servers have used this CPU time.
     """
     servers = [server, *others]
-    options = access.options() + (["-s", str(seconds)] if seconds else [])
+    limits = {"-s": seconds, "-c": cpu_max_seconds, "-w": settle_seconds}
+    options = access.options() + [word for option, limit in limits.items() if limit for word in (option, str(limit))]
     process, cpu_at_start = _start(servers, min(connections, count // depth), depth, count, keys, 0, request, options)
     result = _finish(process)
     if until is None:

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from benchmarks import housekeeping, load, publishing
-from benchmarks.family_requests import CASES as FAMILY_CASES
-from benchmarks.large_requests import LARGE
 from benchmarks.operator_requests import CASES as OPERATOR_CASES
 from benchmarks.processes import Server, memcached, node, redis_server
 from benchmarks.report import Measurement
@@ -21,7 +19,7 @@ from benchmarks.requests import CASES, Case, encoded
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-_CASES: Final = FAMILY_CASES | CASES | OPERATOR_CASES | {"large": LARGE}
+_CASES: Final = CASES | OPERATOR_CASES
 
 # Request count per pipeline depth.
 _REQUESTS: Final = {1: 40_000, 16: 100_000, 100: 300_000}

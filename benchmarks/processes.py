@@ -45,6 +45,10 @@ class Server:
         # This is the clock id that clock_getcpuclockid() returns on Linux. /proc/PID/stat has only 10 ms resolution.
         return time.clock_gettime((~self.pid << 3) | 2)
 
+    def is_runnable(self) -> bool:
+        """Return whether the main thread runs, or waits for a core."""
+        return bool(self._process.status() == psutil.STATUS_RUNNING)
+
     def run_on(self, core: int) -> None:
         """Pin the process to one core."""
         if hasattr(self._process, "cpu_affinity"):
@@ -60,13 +64,13 @@ def cpu_seconds(servers: Sequence[Server]) -> float:
     return sum(server.cpu_seconds() for server in servers)
 
 
-def wait_until_idle(servers: Sequence[Server]) -> None:
+def wait_until_idle(servers: Sequence[Server], idle_seconds: float = _IDLE_SECONDS) -> None:
     """Wait until the servers have finished their background work, such as replication."""
     deadline = time.monotonic() + _BUSY_MAX_SECONDS
     while time.monotonic() < deadline:
         before = cpu_seconds(servers)
-        time.sleep(_IDLE_SECONDS)
-        if cpu_seconds(servers) - before < _IDLE_SECONDS * _IDLE_CPU_SHARE:
+        time.sleep(idle_seconds)
+        if cpu_seconds(servers) - before < idle_seconds * _IDLE_CPU_SHARE and not any(each.is_runnable() for each in servers):
             return
 
 

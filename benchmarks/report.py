@@ -18,7 +18,10 @@ from benchmarks.processes import REDIS_PROGRAM
 
 
 class Row(msgspec.Struct):
-    """One result: our value, the peer's, their ratio, and the target ratio (None if there is no target)."""
+    """One result: our value, the peer's, their ratio, and the target ratio (None if there is no target).
+
+    A detail is written to the JSON file, but not printed.
+    """
 
     what: str
     ours: float
@@ -26,6 +29,7 @@ class Row(msgspec.Struct):
     ratio: float
     wanted: float | None
     at_most: bool = False
+    is_detail: bool = False
 
     @property
     def verdict(self) -> str:
@@ -88,7 +92,7 @@ def print_figures(figures: list[Measurement], markdown: bool) -> None:
             lines.setdefault(figure.what, {})[figure.at] = str(figure)
         rows = [[what, *(cells.get(column, "") for column in columns)] for what, cells in lines.items()]
         if markdown and rows:
-            print("\n".join(f"| {' | '.join(row)} |" for row in (["", *columns], ["---"] * (len(columns) + 1), *rows)), end="\n\n")
+            _print_markdown(["", *columns], rows)
         elif rows:
             table = Table("", *columns, box=box.SIMPLE)
             for row in rows:
@@ -96,10 +100,19 @@ def print_figures(figures: list[Measurement], markdown: bool) -> None:
             Console(width=160).print(table)
 
 
-def print_table(rows: list[Row]) -> None:
-    """Print the rows."""
-    table = Table("figure", "ours", "peer or wanted", "ratio", "wanted", "verdict")
+def print_table(rows: list[Row], markdown: bool = False) -> None:
+    """Print the rows, optionally as Markdown."""
+    columns = ["figure", "ours", "peer or wanted", "ratio", "wanted", "verdict"]
+    table, lines = Table(*columns), []
     for row in rows:
         wanted = "" if row.wanted is None else f"{row.wanted:g}"
-        table.add_row(row.what, f"{row.ours:,.2f}", f"{row.peer:,.2f}", f"{row.ratio:.2f}", wanted, row.verdict)
-    Console(width=120).print(table)
+        lines.append([row.what, f"{row.ours:,.2f}", f"{row.peer:,.2f}", f"{row.ratio:.2f}", wanted, row.verdict])
+        table.add_row(*lines[-1])
+    if markdown:
+        _print_markdown(columns, lines)
+    else:
+        Console(width=120, markup=False, emoji=False).print(table)
+
+
+def _print_markdown(columns: list[str], rows: list[list[str]]) -> None:
+    print("\n".join(f"| {' | '.join(row)} |" for row in (columns, ["---"] * len(columns), *rows)), end="\n\n")

@@ -1,4 +1,4 @@
-"""Cases for `peers`: each command of the compiled core, and SET and GET under more expensive conditions."""
+"""The words and the encoding of requests, and the cases for `peers`: string commands and scripts, from many connections."""
 
 from __future__ import annotations
 
@@ -51,10 +51,16 @@ _LIBRARY = f"""#!lua name=library
 redis.register_function{{function_name = 'reads', callback = function(KEYS) {_READS} end, flags = {{'no-writes'}}}}
 """
 
+
+def _dumped_hash(fields: int) -> str:
+    return dump(Hash({b"field:%d" % number: b"value" for number in range(fields)}), crc64).decode("latin-1")
+
+
 # `load.c` replaces a run of 16 # or @ characters with a key.
 _WORDS = {
     "KEY": "#" * 16,
     "SAME": "@" * 16,
+    "EMPTY": "",
     "VALUE": "x" * 64,
     "LONGER": "x" * 100,
     "LARGE": "x" * 100_000,
@@ -73,7 +79,9 @@ _WORDS = {
     "READS_SHA": sha1(_READS.encode()).hexdigest(),
     "LIBRARY": _LIBRARY,
     "DUMPED": dump(b"x" * 64, crc64).decode("latin-1"),
-    "DUMPED_HASH": dump(Hash({b"field:%d" % number: b"value" for number in range(20)}), crc64).decode("latin-1"),
+    "DUMPED_LARGE": dump(b"x" * 100_000, crc64).decode("latin-1"),
+    "DUMPED_HASH": _dumped_hash(10),
+    "DUMPED_LARGE_HASH": _dumped_hash(10_000),
 }
 
 WITH_VALUES = "SET KEY VALUE"
@@ -170,138 +178,6 @@ _COMMANDS = (
 )
 
 
-_HASH = "HSET KEY one VALUE two 2 three 3"
-_ZSET = "ZADD KEY 1 one 2 two 3 three"
-_LIST = "RPUSH KEY one two three VALUE"
-_SET = "SADD KEY one two three VALUE"
-_STREAM = "XADD KEY 1-1 field VALUE"
-
-_COLLECTIONS = (
-    Case("HSET KEY one VALUE", _HASH),
-    Case("HGET KEY one", _HASH),
-    Case("HMGET KEY one two", _HASH),
-    Case("HGETALL KEY", _HASH),
-    Case("HLEN KEY", _HASH),
-    Case("HEXISTS KEY one", _HASH),
-    Case("HINCRBY KEY two 1", _HASH),
-    Case("HDEL KEY one", _HASH, once=True),
-    Case("HKEYS KEY", _HASH),
-    Case("HVALS KEY", _HASH),
-    Case("HSTRLEN KEY one", _HASH),
-    Case("HMSET KEY one VALUE", _HASH),
-    Case("HSETNX KEY one 1", _HASH),
-    Case("ZADD KEY 5 two", _ZSET),
-    Case("ZSCORE KEY two", _ZSET),
-    Case("ZCARD KEY", _ZSET),
-    Case("ZINCRBY KEY 1 two", _ZSET),
-    Case("ZRANGE KEY 0 -1", _ZSET),
-    Case("ZREM KEY two", _ZSET, once=True),
-    Case("ZMSCORE KEY one two", _ZSET),
-    Case("ZRANK KEY two", _ZSET),
-    Case("ZREVRANK KEY two", _ZSET),
-    Case("ZCOUNT KEY 1 2", _ZSET),
-    Case("ZREVRANGE KEY 0 -1", _ZSET),
-    Case("ZRANGEBYSCORE KEY 1 2", _ZSET),
-    Case("ZREVRANGEBYSCORE KEY 2 1", _ZSET),
-    Case("ZREMRANGEBYSCORE KEY 1 2", _ZSET, once=True),
-    Case("ZREMRANGEBYRANK KEY 0 1", _ZSET, once=True),
-    Case("ZPOPMIN KEY", _ZSET, once=True),
-    Case("ZPOPMAX KEY", _ZSET, once=True),
-    Case("LPUSH KEY VALUE", _LIST),
-    Case("RPUSH KEY VALUE", _LIST),
-    Case("LPOP KEY", _LIST, once=True),
-    Case("RPOP KEY", _LIST, once=True),
-    Case("LRANGE KEY 0 -1", _LIST),
-    Case("LLEN KEY", _LIST),
-    Case("LPUSHX KEY VALUE", _LIST),
-    Case("RPUSHX KEY VALUE", _LIST),
-    Case("LINDEX KEY 1", _LIST),
-    Case("LPOS KEY two", _LIST),
-    Case("LSET KEY 1 a", _LIST),
-    Case("LTRIM KEY 0 100", _LIST),
-    Case("LREM KEY 0 none", _LIST),
-    Case("LINSERT KEY BEFORE none x", _LIST),
-    Case("SADD KEY four", _SET),
-    Case("SREM KEY two", _SET, once=True),
-    Case("SISMEMBER KEY two", _SET),
-    Case("SMISMEMBER KEY one two", _SET),
-    Case("SMEMBERS KEY", _SET),
-    Case("SCARD KEY", _SET),
-    Case("XADD KEY * field VALUE", _STREAM),
-    Case("XRANGE KEY - +", _STREAM),
-    Case("XREVRANGE KEY + - COUNT 1", _STREAM),
-    Case("XLEN KEY", _STREAM),
-)
-
-
-def _words(count: int, step: int = 1) -> str:
-    return " ".join(f"member:{number}" for number in range(0, count * step, step))
-
-
-_SET_OF_20 = f"SADD KEY {_words(20)}"
-_INTEGERS = f"SADD KEY {' '.join(map(str, range(20)))}"
-_LIST_OF_20 = f"RPUSH KEY {_words(20)}"
-_HASH_OF_20 = f"HSET KEY {_words(40)} number 1.5"
-
-# Less common commands of all families except sorted sets, streams and scripts, on collections of 20 elements.
-_OTHERS = (
-    Case("SINTER KEY KEY", _SET_OF_20),
-    Case("SINTERCARD 2 KEY KEY", _SET_OF_20),
-    Case("SUNION KEY KEY", _SET_OF_20),
-    Case("SDIFF KEY KEY", _SET_OF_20),
-    Case("SINTERSTORE to KEY KEY", _SET_OF_20),
-    Case("SUNIONSTORE to KEY KEY", _SET_OF_20),
-    Case("SDIFFSTORE to KEY none", _SET_OF_20),
-    Case("SPOP KEY", _SET_OF_20, once=True),
-    Case("SRANDMEMBER KEY", _SET_OF_20),
-    Case("SRANDMEMBER KEY 5", _SET_OF_20, where="five"),
-    Case("SMOVE KEY to member:7", _SET_OF_20, once=True),
-    Case("SSCAN KEY 0", _SET_OF_20),
-    Case("SMEMBERS KEY", _INTEGERS, where="of integers"),
-    Case("HSCAN KEY 0", _HASH_OF_20),
-    Case("HRANDFIELD KEY", _HASH_OF_20),
-    Case("HRANDFIELD KEY 5 WITHVALUES", _HASH_OF_20, where="five"),
-    Case("HINCRBYFLOAT KEY number 0.5", _HASH_OF_20),
-    Case("LMOVE KEY KEY LEFT RIGHT", _LIST_OF_20),
-    Case("RPOPLPUSH KEY KEY", _LIST_OF_20),
-    Case("LMPOP 1 KEY LEFT", _LIST_OF_20, once=True),
-    Case("LPOP KEY 5", _LIST_OF_20, once=True, where="five"),
-    Case("BLPOP KEY 0", _LIST_OF_20, once=True),
-    Case("BRPOP KEY 0", _LIST_OF_20, once=True),
-    Case("BLMOVE KEY KEY LEFT RIGHT 0", _LIST_OF_20),
-    Case("BRPOPLPUSH KEY KEY 0", _LIST_OF_20),
-    Case("BLMPOP 0 1 KEY LEFT", _LIST_OF_20, once=True),
-    Case("SETRANGE KEY 5 abc"),
-    Case("GETBIT KEY 100"),
-    Case("SETBIT KEY 100 1"),
-    Case("BITCOUNT KEY"),
-    Case("BITPOS KEY 1"),
-    Case("BITOP AND to KEY KEY"),
-    Case("BITFIELD KEY INCRBY u8 0 1"),
-    Case("BITFIELD_RO KEY GET u8 0"),
-    Case("LCS KEY KEY"),
-    Case("MSETNX KEY VALUE", MISSING, once=True),
-    Case("COPY KEY to REPLACE"),
-    Case("COPY KEY to REPLACE", _HASH_OF_20, where="a hash"),
-    Case("RENAME KEY to", once=True),
-    Case("RENAMENX KEY KEY"),
-    Case("OBJECT ENCODING KEY"),
-    Case("OBJECT ENCODING KEY", _HASH_OF_20, where="a hash"),
-    Case("TYPE KEY", _HASH_OF_20, where="a hash"),
-    Case("SORT KEY", _INTEGERS),
-    Case("SORT_RO KEY ALPHA", _LIST_OF_20),
-    Case("DUMP KEY"),
-    Case("DUMP KEY", _HASH_OF_20, where="a hash"),
-    Case("RESTORE KEY 0 DUMPED REPLACE"),
-    Case("RANDOMKEY"),
-    Case("SCAN 0"),
-    Case("KEYS *7", keys=1000),
-    Case("DBSIZE"),
-    Case("SWAPDB 0 1"),
-    Case("EXPIRE KEY 1000 GT", EXPIRING, where="GT"),
-)
-
-
 _SCRIPTS = (
     Case("EVALSHA FIXED_SHA 1 KEY 1000 60", "EVAL FIXED 1 KEY 1000 60", where="fixed window"),
     Case("EVALSHA SLIDING_SHA 1 KEY 1000 60", "EVAL SLIDING 1 KEY 1000 60", where="sliding window"),
@@ -316,9 +192,7 @@ def _set_and_get(where: str, before: str = WITH_VALUES, keys: int = KEYS_COUNT, 
     return tuple(Case(request, before, False, where, keys, connections) for request in (before, "GET KEY"))
 
 
-CASES = {case.command: (case,) for case in (*_OTHERS, *_COMMANDS, *_COLLECTIONS)} | {
-    "collections": (*_COLLECTIONS, *_OTHERS),
-    "others": _OTHERS,
+CASES = {case.command: (case,) for case in _COMMANDS} | {
     "scripts": _SCRIPTS,
     "cjson": _CJSON,
     "expiry": _set_and_get("keys that expire", EXPIRING),

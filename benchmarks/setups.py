@@ -39,12 +39,14 @@ class Setup(msgspec.Struct, frozen=True):
         tls: whether clients and links use TLS.
         production: whether there is an ACL user, a log on disk that is synced every second, and HMAC between our nodes.
         sharding: our ``cluster.sharding``; empty for the default.
+        log: whether there is a log on disk, as in production.
     """
 
     nodes: int = 1
     tls: bool = False
     production: bool = False
     sharding: str = ""
+    log: bool = False
 
     def client(self, server: Server) -> Any:
         """Return a client with all permissions."""
@@ -83,8 +85,8 @@ def installed_peers() -> dict[str, str]:
 
 
 @contextmanager
-def running(setup: Setup) -> Iterator[dict[str, list[Server]]]:
-    """Run HyperCache and each installed peer. Yield their processes by name, ours first.
+def running(setup: Setup, peers_max: int | None = None) -> Iterator[dict[str, list[Server]]]:
+    """Run HyperCache and the installed peers, or the first ``peers_max``. Yield their processes by name, ours first.
 
     A single server has one core and the client another. Several servers are not pinned.
     """
@@ -92,7 +94,7 @@ def running(setup: Setup) -> Iterator[dict[str, list[Server]]]:
         directory = Path(name)
         _create_credentials(setup, directory)
         systems = {build: stack.enter_context(_hypercache(setup, directory, twistd)) for build, twistd in builds().items()}
-        for peer, program in installed_peers().items():
+        for peer, program in list(installed_peers().items())[:peers_max]:
             systems[peer] = stack.enter_context(primary_with_replicas(setup, directory, program))
         if setup.production:
             for servers in systems.values():
@@ -118,13 +120,10 @@ def _create_credentials(setup: Setup, directory: Path) -> None:
 @contextmanager
 def _hypercache(setup: Setup, directory: Path, twistd: str) -> Iterator[list[Server]]:
     settings = [f"cluster.sharding={setup.sharding}"] if setup.sharding else []
+    if setup.production or setup.log:
+        settings.append("persistence.mode=log")
     if setup.production:
-        settings += [
-            f"resp.password={PASSWORD}",
-            "persistence.mode=log",
-            "security.auth=hmac",
-            f"security.key_file={directory}/keys",
-        ]
+        settings += [f"resp.password={PASSWORD}", "security.auth=hmac", f"security.key_file={directory}/keys"]
     if setup.tls:
         for section in ("resp_tls", "cluster_tls")[: setup.nodes]:
             settings += [f"{section}.certificate={directory}/node-{{id}}.pem", f"{section}.key={directory}/node-{{id}}.key"]
@@ -144,7 +143,9 @@ def primary_with_replicas(setup: Setup, directory: Path, program: str) -> Iterat
     """Run a Redis or Valkey primary and its replicas. ``directory`` has the certificates."""
     options = ["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0"]
     if setup.production:
-        options += ["--requirepass", PASSWORD, "--masterauth", PASSWORD, "--appendonly", "yes"]
+        options += ["--requirepass", PASSWORD, "--masterauth", PASSWORD]
+    if setup.production or setup.log:
+        options += ["--appendonly", "yes"]
     if setup.tls:
         options += ["--tls-cert-file", f"{directory}/node-1.pem", "--tls-key-file", f"{directory}/node-1.key"]
         options += ["--tls-ca-cert-file", f"{directory}/ca.pem", "--tls-auth-clients", "no", "--tls-replication", "yes"]

@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from benchmarks import load
-from benchmarks.family_requests import CASES as FAMILY_CASES
-from benchmarks.requests import CASES, encoded
-from hypercache.core import COMPILED
+from benchmarks.cases import COUNTER
+from benchmarks.requests import encoded
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,10 +56,11 @@ def answering(name: str, request: str, reply: bytes) -> Iterator[tuple[Any, list
         ("redis-server", "GET KEY", b"$-1\r\n"),
         ("redis-server", "INCR KEY", b":12\r\n"),
         ("redis-server", "MGET KEY", b"*3\r\n$1\r\na\r\n$-1\r\n*1\r\n:5\r\n"),
+        ("redis-server", "HGETALL KEY", b"%1\r\n=5\r\ntxt:-\r\n~2\r\n_\r\n:1\r\n"),
         ("memcached", "GET KEY", b"VA 64\r\n" + b"-\n" * 32 + b"\r\n"),
         ("memcached", "GET KEY", b"EN\r\n"),
     ],
-    ids=["value", "no value", "number", "array", "memcached's value", "memcached's miss"],
+    ids=["value", "no value", "number", "array", "RESP3", "memcached's value", "memcached's miss"],
 )
 def test_each_key_is_asked_for_once_and_each_answer_counted(name: str, request_: str, reply: bytes) -> None:
     with answering(name, request_, reply) as (server, had):
@@ -83,8 +83,13 @@ def test_an_error_ends_the_run_and_is_named(name: str, reply: bytes) -> None:
         load.ask(server, "GET KEY", 1, keys=KEYS, depth=1, connections=1)
 
 
-@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
-def test_every_command_of_the_compiled_core_is_measured() -> None:
-    from hypercache.core._compiled import NAMES
-
-    assert {name.decode() for name in NAMES} <= CASES.keys() | FAMILY_CASES.keys()
+@needs_compiler
+def test_the_counter_is_the_same_within_a_request_and_rises_between_requests_and_runs() -> None:
+    request, numbers = f"ZADD one {COUNTER} {COUNTER}", []
+    for _ in range(2):
+        with answering("redis-server", request, b":1\r\n") as (server, had):
+            load.ask(server, request, 6, keys=KEYS, depth=3, connections=1)
+        assert all(each.split()[-1] == each.split()[-3] for each in had)
+        numbers += [int(each.split()[-1]) for each in had]
+    assert len(numbers) == 12
+    assert numbers == sorted(set(numbers))

@@ -1,0 +1,238 @@
+"""The cases of the `commands` benchmark. `benchmarks.cases` describes the notation.
+
+Every data command must occur here or in `benchmarks.variations`: `tests/benchmarks/test_cases.py` checks that.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from benchmarks.cases import Case, Data, cases, linear
+
+_CONTENT: Final = {"CONTENT": ("VALUE", "LARGE"), "PAYLOAD": ("DUMPED", "DUMPED_LARGE")}
+_SECONDS, _MILLISECONDS = 4102444800, 4102444800000
+
+# The commands on a key whose cost may depend on the type of its value.
+_ANY_TYPE: Final = (
+    *cases("RENAME KEY to:KEY; RENAME to:KEY KEY", "EXPIRE KEY 1000; PERSIST KEY", "TYPE KEY", "OBJECT ENCODING KEY"),
+    *cases("MEMORY USAGE KEY"),
+    *linear("COPY KEY to; DEL to", "DUMP KEY"),
+)
+_KEY_COMMANDS: Final = (
+    *_ANY_TYPE,
+    *cases("RENAMENX KEY to:KEY; RENAMENX to:KEY KEY", "MOVE KEY 3; SELECT 3; MOVE KEY 0; SELECT 0"),
+    *cases("EXISTS KEY", "TOUCH KEY", "OBJECT IDLETIME KEY", "OBJECT REFCOUNT KEY", "WATCH KEY; UNWATCH"),
+    *cases("PEXPIRE KEY 1000000", f"EXPIREAT KEY {_SECONDS}", f"PEXPIREAT KEY {_MILLISECONDS}", "EXPIRE KEY 1000 GT"),
+    *cases("TTL KEY", "PTTL KEY", "EXPIRETIME KEY", "PEXPIRETIME KEY"),
+    *linear("COPY KEY to; UNLINK to", "COPY KEY to REPLACE"),
+)
+
+_STRINGS: Final = (
+    *cases("GET KEY", "SET KEY CONTENT", "SET KEY CONTENT EX 1000", "SET KEY CONTENT NX PX 1000", "SET KEY CONTENT XX GET"),
+    *cases("SETEX KEY 1000 CONTENT", "PSETEX KEY 1000000 CONTENT", "GETSET KEY CONTENT", "GETEX KEY EX 1000"),
+    *cases("DEL KEY; SETNX KEY CONTENT", "GETDEL KEY; SET KEY CONTENT", "UNLINK KEY; MSETNX KEY CONTENT"),
+    *cases("DELIFEQ KEY CONTENT; SET KEY CONTENT", "SET KEY CONTENT IFEQ CONTENT", "RESTORE KEY 0 PAYLOAD REPLACE"),
+    *linear("MGET" + " ANY" * 10, "MSET" + " ANY CONTENT" * 10, "MSETEX 2 ANY CONTENT ANY CONTENT EX 1000", "LCS KEY other LEN"),
+    Case("DELEX KEY IFEQ CONTENT; SET KEY CONTENT", "DELIFEQ KEY CONTENT; SET KEY CONTENT"),
+    Case("DIGEST KEY", "GET KEY"),
+    Case("HYPERCACHE.FETCH KEY 5000 STALE 1000", "GET KEY"),
+    Case("HYPERCACHE.RELEASE KEY token", "DELIFEQ lease:KEY token"),
+    Case("SET part EMPTY; HYPERCACHE.RESTOREPARTS KEY 0 PAYLOAD 1 part REPLACE", "SET part EMPTY; RESTORE KEY 0 PAYLOAD REPLACE"),
+    *linear("MIGRATE 127.0.0.1 TARGET KEY 0 5000 COPY REPLACE"),
+    *_KEY_COMMANDS,
+)
+
+# On Valkey, an application keeps the names of a tag's keys in a set.
+_TAGS: Final = (
+    Case("SET KEY CONTENT TAGS 1 tag", "SET KEY CONTENT; SADD tag KEY"),
+    Case("HYPERCACHE.TAG ADD KEY second", "SADD second KEY"),
+    Case("HYPERCACHE.TAG LIST KEY", "SMEMBERS tags:KEY"),
+    Case("SET KEY CONTENT TAGS 1 one; HYPERCACHE.TAG INVALIDATE one", "SET KEY CONTENT; SADD one KEY; SMEMBERS one; DEL one KEY"),
+)
+
+_STRING_PARTS: Final = (
+    *cases("STRLEN KEY", "GETRANGE KEY 16 47", "SUBSTR KEY 16 47", "SETRANGE KEY 16 NEXT", "GETBIT KEY 100"),
+    *cases("SETBIT KEY 100 1; SETBIT KEY 100 0", "BITFIELD KEY INCRBY u8 8 1", "BITFIELD_RO KEY GET u8 8", "BITCOUNT KEY 0 31"),
+    *linear("BITCOUNT KEY", "BITPOS KEY 1 48", "BITOP OR to KEY other", "BITOP NOT to KEY"),
+    Case("APPEND KEY NEXT", grows=True),
+)
+
+_HASH_FIELDS: Final = (
+    *cases("HGET KEY MEMBER", "HSET KEY MEMBER NEXT", "HDEL KEY MEMBER; HSETNX KEY MEMBER VALUE", "HINCRBY KEY count 1"),
+    *cases("HLEN KEY", "HSCAN KEY 0", "HRANDFIELD KEY"),
+    *linear("HGETALL KEY"),
+)
+_HASHES: Final = (
+    *_HASH_FIELDS,
+    *cases("HMGET KEY MEMBER count", "HMSET KEY MEMBER VALUE", "HEXISTS KEY MEMBER", "HSTRLEN KEY MEMBER"),
+    *cases("HINCRBYFLOAT KEY sum 0.5", "HRANDFIELD KEY 5 WITHVALUES", "HSCAN KEY 0 MATCH *5 COUNT 100"),
+    *cases("HGETDEL KEY FIELDS 1 MEMBER; HSET KEY MEMBER VALUE"),
+    *linear("HKEYS KEY", "HVALS KEY"),
+    *_KEY_COMMANDS,
+    *cases("HEXPIRE KEY 1000 FIELDS 1 MEMBER; HPERSIST KEY FIELDS 1 MEMBER"),
+)
+_FIELD_TTLS: Final = (
+    *cases("HEXPIRE KEY 1000 FIELDS 1 MEMBER", "HPEXPIRE KEY 1000000 FIELDS 1 MEMBER", "HGETEX KEY EX 1000 FIELDS 1 MEMBER"),
+    *cases(f"HEXPIREAT KEY {_SECONDS} FIELDS 1 MEMBER", f"HPEXPIREAT KEY {_MILLISECONDS} FIELDS 1 MEMBER"),
+    *cases("HSETEX KEY EX 1000 FIELDS 1 MEMBER VALUE", "HTTL KEY FIELDS 1 MEMBER", "HPTTL KEY FIELDS 1 MEMBER"),
+    *cases("HEXPIRETIME KEY FIELDS 1 MEMBER", "HPEXPIRETIME KEY FIELDS 1 MEMBER"),
+    *cases("HSET KEY MEMBER VALUE; HEXPIRE KEY 1000 FIELDS 1 MEMBER"),
+    *_ANY_TYPE,
+    *_HASH_FIELDS,
+)
+
+_LISTS: Final = (
+    *cases("LLEN KEY", "LINDEX KEY 1", "LINDEX KEY MIDDLE", "LRANGE KEY 0 9", "LRANGE KEY -10 -1"),
+    *linear("LRANGE KEY 0 -1", "LPOS KEY MEMBER", "LREM KEY 1 MEMBER; RPUSH KEY MEMBER", "SORT KEY LIMIT 0 10"),
+    *linear("LINSERT KEY BEFORE MEMBER new; LREM KEY 1 new", "SORT_RO KEY ALPHA", "SORT KEY BY weight:* GET weight:* STORE to"),
+    *_ANY_TYPE,
+    *cases("LMOVE KEY KEY LEFT RIGHT", "RPOPLPUSH KEY to; RPOPLPUSH to KEY", "BRPOPLPUSH KEY to 0; BLMOVE to KEY LEFT LEFT 0"),
+    *cases("RPUSH KEY VALUE; LPOP KEY", "LPUSH KEY VALUE; RPOP KEY", "RPUSHX KEY VALUE; BLPOP KEY 0", "LSET KEY 1 NEXT"),
+    *cases("LPUSHX KEY VALUE; BRPOP KEY 0", "RPUSH KEY VALUE; LMPOP 1 KEY LEFT", "RPUSH KEY VALUE; BLMPOP 0 1 KEY LEFT"),
+    *cases("RPUSH KEY 1 2 3 4 5; LPOP KEY 5", "LPUSH KEY VALUE; LTRIM KEY 0 LAST"),
+)
+
+_SETS: Final = (
+    *cases("SISMEMBER KEY MEMBER", "SMISMEMBER KEY MEMBER none", "SCARD KEY", "SRANDMEMBER KEY", "SRANDMEMBER KEY 5"),
+    *cases("SADD KEY MEMBER", "SREM KEY MEMBER; SADD KEY MEMBER", "SMOVE KEY to MEMBER; SMOVE to KEY MEMBER", "SSCAN KEY 0"),
+    *cases("SINTER KEY other", "SINTERCARD 2 KEY other", "SINTERSTORE to KEY other", "SDIFF other KEY"),
+    *linear("SMEMBERS KEY", "SUNION KEY other", "SUNIONSTORE to KEY other", "SDIFFSTORE to KEY other", "SINTER KEY KEY"),
+    *_ANY_TYPE,
+    *cases("SADD KEY NEXT; SPOP KEY", "SADD KEY a:NEXT b:NEXT; SPOP KEY 2"),
+)
+_INTEGER_SETS: Final = (
+    *cases("SISMEMBER KEY 1MEMBER", "SREM KEY 1MEMBER; SADD KEY 1MEMBER"),
+    *linear("SMEMBERS KEY", "SORT KEY"),
+)
+
+_SORTED_SETS: Final = (
+    *cases("ZSCORE KEY MEMBER", "ZMSCORE KEY MEMBER none", "ZCARD KEY", "ZRANK KEY MEMBER", "ZREVRANK KEY MEMBER WITHSCORE"),
+    *cases("ZCOUNT KEY MEMBER +inf", "ZRANGE KEY 0 9", "ZREVRANGE KEY 0 9 WITHSCORES", "ZRANGE KEY MEMBER +inf BYSCORE LIMIT 0 10"),
+    *cases("ZRANGEBYSCORE KEY MEMBER +inf LIMIT 0 10", "ZREVRANGEBYSCORE KEY MEMBER -inf LIMIT 0 10", "ZRANGESTORE to KEY 0 9"),
+    *cases("ZSCAN KEY 0", "ZRANDMEMBER KEY", "ZRANDMEMBER KEY 5 WITHSCORES", "ZREM KEY MEMBER; ZADD KEY MEMBER MEMBER"),
+    *cases("ZREMRANGEBYSCORE KEY MEMBER MEMBER; ZADD KEY NX MEMBER MEMBER"),
+    *cases("ZINTER 2 KEY other", "ZINTERCARD 2 KEY other", "ZINTERSTORE to 2 KEY other", "ZDIFF 2 other KEY"),
+    *linear("ZRANGE KEY 0 -1 WITHSCORES", "ZUNION 2 KEY other", "ZUNIONSTORE to 2 KEY other", "ZDIFFSTORE to 2 KEY other"),
+    *_ANY_TYPE,
+    *cases("ZINCRBY KEY 1000 MEMBER", "ZADD KEY INCR 1 MEMBER", "ZADD KEY GT CH NEXT MEMBER", "ZADD KEY NEXT MEMBER"),
+    *cases("ZADD KEY NEXT NEXT; ZPOPMIN KEY", "ZADD KEY NEXT NEXT; ZPOPMAX KEY", "ZADD KEY NEXT NEXT; ZREMRANGEBYRANK KEY 0 0"),
+    *cases("ZADD KEY NEXT NEXT; BZPOPMIN KEY 0", "ZADD KEY NEXT NEXT; BZPOPMAX KEY 0", "ZADD KEY NEXT NEXT; ZMPOP 1 KEY MIN"),
+    *cases("ZADD KEY NEXT NEXT; BZMPOP 0 1 KEY MIN"),
+)
+_LEXICAL: Final = (
+    *cases("ZRANGEBYLEX KEY [MEMBER + LIMIT 0 10", "ZREVRANGEBYLEX KEY [MEMBER - LIMIT 0 10", "ZLEXCOUNT KEY [MEMBER +"),
+    *cases("ZREMRANGEBYLEX KEY [MEMBER [MEMBER; ZADD KEY 0 MEMBER"),
+)
+
+# The members are on a line, 16 m apart.
+_POINT: Final = "MEMBERe-4 MEMBERe-4"
+_GEO: Final = (
+    *cases("GEOPOS KEY MEMBER", "GEOHASH KEY MEMBER", f"GEODIST KEY MEMBER {0:016} km"),
+    *cases(f"GEOADD KEY 20 20 MEMBER; GEOADD KEY {_POINT} MEMBER", f"GEOSEARCH KEY FROMLONLAT {_POINT} BYRADIUS 80 m ASC"),
+    *cases("GEOSEARCH KEY FROMMEMBER MEMBER BYBOX 100 100 m WITHDIST", "GEOSEARCHSTORE to KEY FROMMEMBER MEMBER BYRADIUS 80 m"),
+    *cases(f"GEORADIUS KEY {_POINT} 80 m WITHDIST", f"GEORADIUS_RO KEY {_POINT} 80 m"),
+    *cases("GEORADIUSBYMEMBER KEY MEMBER 80 m", "GEORADIUSBYMEMBER_RO KEY MEMBER 80 m"),
+)
+
+_COUNTERS: Final = (
+    *cases("PFADD KEY MEMBER", "PFCOUNT KEY"),
+    *linear("PFCOUNT KEY other", "PFMERGE to KEY other"),
+    Case("PFADD KEY NEXT", grows=True),
+    Case("PFADD KEY NEXT; PFCOUNT KEY", grows=True),
+)
+
+_ENTRIES: Final = "{XADD KEY 1-* field VALUE;}"
+_NEW_ENTRY: Final = "XADD KEY NEXT-1 field VALUE"
+_NEW_JOB: Final = "XADD KEY MAXLEN SIZE NEXT-1 field VALUE; XREADGROUP GROUP workers one COUNT 1 STREAMS KEY >"
+_STREAMS: Final = (
+    *cases("XLEN KEY", "XRANGE KEY (1-MIDDLE + COUNT 10", "XREVRANGE KEY + - COUNT 1", "XREAD COUNT 1 STREAMS KEY 1-MIDDLE"),
+    *cases("XREAD STREAMS KEY $", "XINFO STREAM KEY"),
+    *linear("XRANGE KEY - +"),
+    *_ANY_TYPE,
+    *cases("XSETID KEY NEXT-0", f"{_NEW_ENTRY}; XDEL KEY NEXT-1"),
+    Case(f"{_NEW_ENTRY}; XDELEX KEY IDS 1 NEXT-1", f"{_NEW_ENTRY}; XDEL KEY NEXT-1"),
+    *cases("XADD KEY MAXLEN SIZE * field VALUE", "XADD KEY NOMKSTREAM * field VALUE; XTRIM KEY MAXLEN SIZE"),
+    Case("XADD KEY MAXLEN ~ SIZE * field VALUE", grows=True),
+)
+_PENDING: Final = (
+    *cases("XPENDING KEY workers", "XPENDING KEY workers - + 10", "XPENDING KEY workers - + 10 one", "XINFO GROUPS KEY"),
+    *cases("XINFO CONSUMERS KEY workers", "XREADGROUP GROUP workers one COUNT 1 STREAMS KEY 0"),
+    *cases("XREADGROUP GROUP workers one COUNT 1 STREAMS KEY >", "XCLAIM KEY workers two 0 1-MIDDLE"),
+    *cases("XAUTOCLAIM KEY workers two 0 1-MIDDLE COUNT 1", "XGROUP SETID KEY workers $"),
+    *cases("XGROUP CREATE KEY others $; XGROUP DESTROY KEY others"),
+    *cases("XGROUP CREATECONSUMER KEY workers new; XGROUP DELCONSUMER KEY workers new"),
+)
+_JOBS: Final = (
+    Case(f"{_NEW_JOB}; XACK KEY workers NEXT-1"),
+    Case(
+        f"{_NEW_ENTRY}; XREADGROUP GROUP workers one STREAMS KEY >; XACKDEL KEY workers IDS 1 NEXT-1",
+        f"{_NEW_ENTRY}; XREADGROUP GROUP workers one STREAMS KEY >; XACK KEY workers NEXT-1; XDEL KEY NEXT-1",
+    ),
+)
+
+_KEYSPACE: Final = (
+    *cases("DBSIZE", "RANDOMKEY", "SCAN 0", "SCAN 0 MATCH user:*1 COUNT 1000", "SCAN 0 TYPE hash COUNT 100"),
+    *linear("KEYS user:*777", "KEYS *"),
+    *cases("SWAPDB 0 3; SWAPDB 0 3", "SELECT 3; SET one VALUE; FLUSHDB; SELECT 0"),
+)
+
+_TRANSACTIONS_AND_SCRIPTS: Final = (
+    *cases("MULTI; SET KEY CONTENT; EXEC", "MULTI; INCR count:KEY; EXPIRE count:KEY 60; EXEC", "MULTI; DISCARD"),
+    *cases("WATCH KEY; GET KEY; MULTI; SET KEY CONTENT; EXEC", "EVAL SHORT 1 KEY CONTENT", "EVALSHA SHORT_SHA 1 KEY CONTENT"),
+    *cases("EVAL_RO READS 1 KEY", "EVALSHA_RO READS_SHA 1 KEY", "FCALL reads 1 KEY", "FCALL_RO reads 1 KEY"),
+    *cases("PUBLISH news CONTENT", "SPUBLISH news CONTENT"),
+)
+
+_CONNECTIONS: Final = (
+    *cases("PING", "ECHO VALUE", "SELECT 0", "AUTH default any", "HELLO 3; HELLO 2", "RESET", "TIME", "INFO server"),
+    *cases("CLIENT SETNAME worker", "CLIENT SETINFO LIB-NAME redis-py", "CLIENT ID", "CLIENT GETNAME", "CLIENT CAPA redirect"),
+    *cases("CLIENT TRACKING ON; CLIENT TRACKING OFF", "CONFIG GET maxmemory-policy", "COMMAND INFO get", "COMMAND DOCS get"),
+    *cases("SCRIPT LOAD READS", "SCRIPT EXISTS READS_SHA", "SUBSCRIBE news; UNSUBSCRIBE news", "PSUBSCRIBE n*; PUNSUBSCRIBE n*"),
+    *(Case(request, reconnects=True) for request in ("INFO", "COMMAND", "HELLO 3; CLIENT SETINFO LIB-NAME redis-py; PING")),
+)
+
+LOAD_SCRIPTS: Final = "SCRIPT LOAD SHORT; SCRIPT LOAD READS; FUNCTION LOAD REPLACE LIBRARY"
+"""The request that precedes all cases."""
+
+_FEW: Final = [f"{number:016}" for number in range(0, 20, 2)]
+
+DATA: Final = (
+    Data("string", "SET KEY CONTENT", _STRINGS, "SET other VALUE", words=_CONTENT),
+    Data("string, in transactions and scripts", "SET KEY CONTENT", _TRANSACTIONS_AND_SCRIPTS, words=_CONTENT),
+    Data("string with tags", "SET KEY CONTENT", _TAGS, words=_CONTENT),
+    Data("bitmap", "SETRANGE KEY END x", _STRING_PARTS, "SET other VALUE", words={"END": ("63", str((1 << 20) - 1))}),
+    Data(
+        "number",
+        "SET KEY 1000",
+        cases("INCR KEY", "DECR KEY", "INCRBY KEY 5", "DECRBY KEY 5", "INCRBYFLOAT KEY 0.5; INCRBYFLOAT KEY -0.5"),
+        members=0,
+    ),
+    Data("hash", "HSET KEY {MEMBER VALUE}", _HASHES, "HSET KEY count 0 sum 0"),
+    Data(
+        "hash from a dump",
+        "RESTORE KEY 0 PAYLOAD",
+        linear("RESTORE KEY 0 PAYLOAD REPLACE"),
+        words={"PAYLOAD": ("DUMPED_HASH", "DUMPED_LARGE_HASH")},
+    ),
+    Data("hash with TTLs", "HSETEX KEY EX 1000 FIELDS BATCH {MEMBER VALUE}", _FIELD_TTLS, "HSET KEY count 0"),
+    Data("list", "RPUSH KEY {MEMBER}", _LISTS),
+    Data("set", "SADD KEY {MEMBER}", _SETS, f"SADD other {' '.join(_FEW)}"),
+    Data("set of integers", "SADD KEY {1MEMBER}", _INTEGER_SETS),
+    Data("sorted set", "ZADD KEY {MEMBER MEMBER}", _SORTED_SETS, f"ZADD other 1 {' 1 '.join(_FEW)}"),
+    Data("sorted set with one score", "ZADD KEY {0 MEMBER}", _LEXICAL),
+    Data(
+        "sorted set with fractions",
+        "ZADD KEY {1.MEMBER7 MEMBER}",
+        cases("ZREVRANGE KEY 0 9 WITHSCORES", "ZINCRBY KEY 0.1 MEMBER") + linear("ZUNIONSTORE to 2 KEY KEY WEIGHTS 1 0.5"),
+    ),
+    Data("geospatial index", f"GEOADD KEY {{{_POINT} MEMBER}}", _GEO),
+    Data("HyperLogLog", "PFADD KEY {MEMBER}", _COUNTERS, "PFADD other one two", members=20_000),
+    Data("stream", _ENTRIES, _STREAMS),
+    Data(
+        "stream with pending entries", _ENTRIES, _PENDING, "XGROUP CREATE KEY workers 0; XREADGROUP GROUP workers one STREAMS KEY >"
+    ),
+    Data("stream of jobs", _ENTRIES, _JOBS, "XGROUP CREATE KEY workers $"),
+    Data("keyspace", "MSET {user:MEMBER VALUE}", _KEYSPACE),
+    Data("empty keyspace", "", cases("SET one VALUE; FLUSHALL"), members=0),
+    Data("connection", "", _CONNECTIONS, members=0),
+)
