@@ -448,6 +448,20 @@ EXPIRY_TICK_BUDGET_SECONDS: Final = 0.005
 MAINTENANCE_STEP_SECONDS: Final = 0.001
 MAINTENANCE_PAUSE_SECONDS: Final = 0.003
 
+# Resident memory (docs/internals/memory.md)
+MEMORY_CHECK_SECONDS: Final = 1.0
+# The allocator keeps this much free memory, and tolerates as much in sparse slabs.
+FREE_MEMORY_KEPT_BYTES: Final = MIB
+# Defragmentation starts if it can free this share of the allocated memory. After a pass that gained little, it waits.
+DEFRAG_THRESHOLD_PERCENT: Final = 8
+DEFRAG_CPU_MAX_PERCENT: Final = 25
+DEFRAG_RETRY_SECONDS: Final = 15.0
+# The C heap is trimmed periodically if the process exceeds its data by both limits, and the data has changed within the window.
+HEAP_TRIM_MIN_BYTES: Final = 4 * MIB
+HEAP_TRIM_THRESHOLD_PERCENT: Final = 10
+HEAP_TRIM_INTERVAL_SECONDS: Final = 5.0
+HEAP_TRIM_WINDOW_SECONDS: Final = 60.0
+
 # Storage tier
 STORAGE_BATCH_COUNT: Final = 512
 STORAGE_BATCH_MAX_BYTES: Final = 8 * MIB

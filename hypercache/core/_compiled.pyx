@@ -21,7 +21,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Sequence
 from operator import itemgetter
-from os import urandom
+from os import getenv, urandom
 from random import Random
 from sys import intern
 
@@ -43,6 +43,9 @@ from hypercache.values import Encoded, compacted, decoded, free_step, measured, 
 # Indexed by type code.
 cdef tuple _CLASSES = (None, List, Set, SortedSet, Hash, Stream)
 
+include "memory/segments.pxi"
+include "memory/slabs.pxi"
+include "memory/heap_trim.pxi"
 include "table/hash.pxi"
 include "table/record.pxi"
 include "table/index.pxi"
@@ -95,6 +98,7 @@ include "commands/large/sorted_sets.pxi"
 include "commands/large/lists.pxi"
 include "commands/large/dispatch.pxi"
 include "commands/large/decoding.pxi"
+include "memory/defragmentation.pxi"
 include "encodings/listpack.pxi"
 include "encodings/rdb_encoder.pxi"
 include "encodings/rdb_decoder.pxi"

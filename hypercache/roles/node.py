@@ -10,6 +10,7 @@ from hypercache.limits import READY_STALLED_SECONDS
 from hypercache.roles.assembly import assemble_node
 from hypercache.roles.local_connection import LocalConnection
 from hypercache.roles.node_context import NodeContext
+from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.dashboard import slot_placement
@@ -61,11 +62,19 @@ class NodeService(Role):
             connect=lambda: LocalConnection(self.clients, reactor).connection,
             seconds=reactor.seconds,
         )
-        parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick)
+        self._reclaimer = MemoryReclaimer(
+            parts.data.keyspace,
+            reactor,
+            timer=context.timer,
+            excess_bytes=parts.server.process.excess_bytes,
+            is_suspended=lambda: bool(self.clients.server.scheduler.suspended),
+        )
+        parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick, self._reclaimer.tick)
         parts.services.starting.subscribe(self._starting)
         parts.drain.closing.subscribe(self._begin_stop)
 
     def _services(self) -> Iterator[Service]:
+        yield self._reclaimer
         yield self.parts.services
 
     def _starting(self, service: str) -> None:

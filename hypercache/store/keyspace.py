@@ -12,6 +12,7 @@ from hypercache.limits import (
     STORES_MAX_COUNT,
     TOMBSTONES_MAX_COUNT,
 )
+from hypercache.store.defragmenter import Defragmenter
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
 from hypercache.store.eviction_order import RUN_MAX_COUNT, eviction_order, run_length
 from hypercache.store.guards import guarded_by
@@ -21,6 +22,8 @@ from hypercache.store.table import new_memory
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
+
+    from hypercache.store.table import Table
 
 DEFAULT_STORE: Final = "default"
 
@@ -72,6 +75,7 @@ class Keyspace:
         self._mapped_numbers: Mapping[str, int] = {}  # the lowest number of each
         self._stand_ins: dict[str, Store] = {}  # what these numbers select while their store does not exist
         self.memory = new_memory()
+        self.defragmenter = Defragmenter()
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
         self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
@@ -278,6 +282,11 @@ class Keyspace:
     def kept(self) -> list[Store]:
         """Return all local stores, including those in `undefined`. Node-wide settings apply to all of them."""
         return [*self.stores.values(), *self.undefined.values()]
+
+    def tables(self) -> list[Table]:
+        """Return the record tables and the field expiry indexes of all stores."""
+        stores = [*self.kept(), *self.logged.values()]
+        return [table for store in stores for table in (store.table, store._due) if table is not None]
 
     def flush_undefined(self, stamp: int = 0) -> None:
         """Flush the undefined stores up to ``stamp`` (0 for everything) once they are defined, unless their level is `quorum`."""

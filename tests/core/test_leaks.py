@@ -11,6 +11,7 @@ import sys
 import pytest
 
 from hypercache.core import COMPILED
+from hypercache.store.defragmenter import slab_usage
 from tests.resp.data_commands import COMMANDS
 from tests.resp.exchange import EngineClient, request
 from tests.resp.families import FAMILIES, LATER
@@ -50,12 +51,12 @@ class MallocInfo(ctypes.Structure):
 
 
 def allocated() -> tuple[int, int]:
-    """Return the number of Python's allocations, and the bytes in use from malloc."""
+    """Return the number of Python's allocations, and the bytes in use from malloc and from the core's allocator."""
     sys._clear_type_cache()
     gc.collect()
     _LIBC.mallinfo2.restype = MallocInfo
     info = _LIBC.mallinfo2()
-    return sys.getallocatedblocks(), info.uordblks + info.hblkhd
+    return sys.getallocatedblocks(), info.uordblks + info.hblkhd + slab_usage().allocated
 
 
 def pipelines_of(name: str) -> list[bytes]:

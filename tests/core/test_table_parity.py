@@ -25,8 +25,8 @@ KEYS: Final = {
     "some slots": [b"%d{%d}" % (number, number % 3) for number in range(700)],
     "many slots": [b"%d" % number for number in range(400)],
 }
-# Sizes around the allocator's rounding steps and its mmap threshold.
-SIZES: Final = [0, 0, 3, 3, 4, 5, 20, 21, 30, 100, 1000, 130_990, 131_050, 131_072, 135_100, 135_168, 139_264, 200_000]
+# Sizes around the allocator's rounding steps and its largest size class.
+SIZES: Final = [0, 0, 3, 3, 4, 5, 20, 21, 30, 100, 1000, 130_990, 131_050, 131_072, 135_100, 262_100, 262_120, 262_144]
 TAGS: Final = [b"", b"a", b"ab", b"b", b"t" * 256]
 OBJECTS: Final = [Counter(most) for most in range(3)]
 
@@ -40,6 +40,7 @@ class Pair:
         self.both = self.python, self.compiled
         self.keys = KEYS[rng.choice(list(KEYS))]
         self.now_ms = NOW_MS
+        self.defragmentation: Any = None
         # Per snapshot of the compiled table: the expected rows, the snapshot, and the rows read so far.
         self.copies: list[tuple[list[Any], Any, list[Any]]] = []
 
@@ -157,6 +158,14 @@ class Pair:
 
     def release_20(self) -> None:
         self.compiled.release(self.rng.choice([1, 100, 10_000]))
+
+    def defragment_20(self) -> None:
+        from hypercache.core._compiled import Defragmentation, stop_draining
+
+        self.defragmentation = self.defragmentation or Defragmentation(self.compiled)
+        if not self.defragmentation.step(self.rng.choice([1, 100, 10_000])):
+            self.defragmentation = None
+            stop_draining(1 << 30)
 
     def compare_3(self) -> None:
         slot = slot_of(self.key())

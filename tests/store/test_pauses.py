@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
-import os
-import platform
-import subprocess
-import sys
 import time
 from typing import TYPE_CHECKING
 
@@ -195,41 +190,3 @@ def test_flush_returns_immediately_and_frees_memory_incrementally() -> None:
     assert calls == 10
     store.maintain(never)
     assert calls == 10
-
-
-M_TRIM_THRESHOLD = -1
-KEPT_BYTES = 40 << 20
-STEP_MAX_BYTES = 12 << 20
-
-
-def steps_of_the_heap() -> None:
-    """Print how many bytes the heap shrinks after a flush of `KEPT_BYTES`, in total and in the largest step."""
-    libc = ctypes.CDLL(None)
-    libc.sbrk.restype = ctypes.c_void_p
-    # Pin the default threshold. Otherwise it grows with earlier frees, such as those during Python's startup.
-    libc.mallopt(M_TRIM_THRESHOLD, 128 << 10)
-    store = make()
-    for number in range(KEPT_BYTES // 150):
-        store.put(b"%06d" % number, bytes(100))
-    store.flush()
-    first = before = libc.sbrk(0)
-    at_once = 0
-    # Do not collect results in a list: it would be allocated on the heap and pin all memory below it.
-    while store.release_one():
-        now = libc.sbrk(0)
-        at_once = max(at_once, before - now)
-        before = now
-    print(first - before, at_once)
-
-
-@pytest.mark.skipif(not COMPILED, reason="records of Python's are not the allocator's")
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have ways of their own")
-def test_memory_is_returned_to_the_os_incrementally() -> None:
-    # Use a separate process so that the heap contains nothing else.
-    program = f"from {__name__} import steps_of_the_heap as steps; steps()"
-    # Disable the thread cache: a cached chunk would pin all memory below it.
-    environment = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}
-    result = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
-    given_back, at_once = map(int, result.stdout.split())
-    assert given_back > KEPT_BYTES * 0.7
-    assert at_once < STEP_MAX_BYTES

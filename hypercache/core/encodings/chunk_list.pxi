@@ -34,7 +34,7 @@ cdef struct ListPosition:
 
 cdef enum:
     LONG_ELEMENT = 255
-    CHUNK_CAPACITY_BYTES = 4072  # 4 KiB with the header and the allocator's overhead
+    CHUNK_CAPACITY_BYTES = 4080  # 4 KiB with the header
     CHUNK_MAX_BYTES = 1 << 16
 
 
@@ -92,7 +92,7 @@ cdef bint free_some_chunks(ChunkList* chunks, uint32_t maximum) noexcept nogil:
         maximum -= 1
         hc_free(chunks.ptr[chunks.first + chunks.used])
     if not chunks.used:
-        free(chunks.ptr)
+        hc_free(chunks.ptr)
         chunks.ptr = NULL
     return chunks.used > 0
 
@@ -123,12 +123,12 @@ cdef Chunk* insert_chunk(ChunkList* chunks, uint32_t which, size_t capacity) noe
     if (which or not chunks.first) and chunks.first + chunks.used == chunks.capacity:
         bucket_count = 2 * chunks.used + 4
         first = (bucket_count - chunks.used) // 2
-        ptr = <Chunk**>malloc(bucket_count * sizeof(Chunk*))
+        ptr = <Chunk**>hc_alloc(bucket_count * sizeof(Chunk*))
         if ptr == NULL:
             return NULL
         if chunks.used:
             memcpy(&ptr[first], &chunks.ptr[chunks.first], chunks.used * sizeof(Chunk*))
-        free(chunks.ptr)
+        hc_free(chunks.ptr)
         chunks.bytes_used += (bucket_count - <Py_ssize_t>chunks.capacity) * <Py_ssize_t>sizeof(Chunk*)
         chunks.ptr, chunks.first, chunks.capacity = ptr, first, bucket_count
     chunk = <Chunk*>hc_alloc(sizeof(Chunk) + capacity)

@@ -66,7 +66,7 @@ cdef inline DictShard* shard_for(Dict* entries, uint64_t hashed) noexcept nogil:
 cdef bint dict_init(Dict* entries) noexcept nogil:
     """Initialize an empty dict. Return False if out of memory."""
     memset(entries, 0, sizeof(Dict))
-    entries.shards = <DictShard*>calloc(1, sizeof(DictShard))
+    entries.shards = <DictShard*>hc_calloc(1, sizeof(DictShard))
     return entries.shards != NULL and resize_shard(entries, entries.shards, SHARD_MIN_SIZE)
 
 
@@ -80,15 +80,15 @@ cdef bint dict_free_some(Dict* entries, uint32_t maximum) noexcept nogil:
     cdef uint32_t part
     if entries.shards != NULL:
         for part in range(entries.shard_mask + 1):
-            free(entries.shards[part].ptr)
-        free(entries.shards)
+            hc_free(entries.shards[part].ptr)
+        hc_free(entries.shards)
         entries.shards = NULL
     while entries.count and maximum:
         entries.count -= 1
         maximum -= 1
         hc_free(entries.ptr[entries.count])
     if not entries.count:
-        free(entries.ptr)
+        hc_free(entries.ptr)
         entries.ptr = NULL
     return entries.count > 0
 
@@ -117,7 +117,7 @@ cdef inline DictEntry* dict_find(Dict* entries, Argument* string) noexcept nogil
 
 cdef bint resize_shard(Dict* members, DictShard* shard, uint32_t size) noexcept nogil:
     """Rehash a shard into `size` buckets, a power of two. Return False if out of memory."""
-    cdef uint64_t* entries = <uint64_t*>calloc(size, sizeof(uint64_t))
+    cdef uint64_t* entries = <uint64_t*>hc_calloc(size, sizeof(uint64_t))
     cdef uint32_t i
     if entries == NULL:
         return False
@@ -125,7 +125,7 @@ cdef bint resize_shard(Dict* members, DictShard* shard, uint32_t size) noexcept 
         for i in range(shard.mask + 1):
             if shard.ptr[i]:
                 add_entry(entries, size, shard.ptr[i])
-        free(shard.ptr)
+        hc_free(shard.ptr)
         members.bytes_used -= allocation_size((shard.mask + 1) * sizeof(uint64_t))
     shard.ptr, shard.mask = entries, size - 1
     members.bytes_used += allocation_size(size * sizeof(uint64_t))
@@ -134,7 +134,7 @@ cdef bint resize_shard(Dict* members, DictShard* shard, uint32_t size) noexcept 
 
 cdef bint shard_index(Dict* entries) noexcept nogil:
     """Split the index into shards. Return False if out of memory."""
-    cdef DictShard* parts = <DictShard*>calloc(PARTS_COUNT, sizeof(DictShard))
+    cdef DictShard* parts = <DictShard*>hc_calloc(PARTS_COUNT, sizeof(DictShard))
     cdef DictShard* whole = entries.shards
     cdef DictShard* shard
     cdef uint32_t i, to, size = 2 * SHARDED_COUNT // PARTS_COUNT
@@ -144,9 +144,9 @@ cdef bint shard_index(Dict* entries) noexcept nogil:
     for i in range(PARTS_COUNT):
         if not resize_shard(entries, &parts[i], size):
             for to in range(i):
-                free(parts[to].ptr)
+                hc_free(parts[to].ptr)
             entries.bytes_used -= i * allocation_size(size * sizeof(uint64_t))
-            free(parts)
+            hc_free(parts)
             return False
     entries.shards, entries.shard_mask = parts, PARTS_COUNT - 1
     for i in range(entries.count):
@@ -158,13 +158,13 @@ cdef bint shard_index(Dict* entries) noexcept nogil:
         shard.used += 1
     else:
         entries.bytes_used -= allocation_size((whole.mask + 1) * sizeof(uint64_t))
-        free(whole.ptr)
-        free(whole)
+        hc_free(whole.ptr)
+        hc_free(whole)
         return True
     for i in range(PARTS_COUNT):
         entries.bytes_used -= allocation_size((parts[i].mask + 1) * sizeof(uint64_t))
-        free(parts[i].ptr)
-    free(parts)
+        hc_free(parts[i].ptr)
+    hc_free(parts)
     entries.shards, entries.shard_mask = whole, 0
     return False
 
@@ -198,7 +198,7 @@ cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* string, size_t s
     cdef DictEntry* entry
     if rows.count == rows.capacity:
         capacity = rows.capacity + rows.capacity // 2 if rows.capacity else DICT_MIN_CAPACITY
-        ptr = <DictEntry**>realloc(rows.ptr, capacity * sizeof(DictEntry*)) if capacity > rows.capacity else NULL
+        ptr = <DictEntry**>hc_realloc(rows.ptr, capacity * sizeof(DictEntry*)) if capacity > rows.capacity else NULL
         if ptr == NULL:
             return NULL
         rows.bytes_used += allocation_size(capacity * sizeof(DictEntry*))
@@ -210,7 +210,7 @@ cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* string, size_t s
     shard = shard_for(rows, hashed)
     if 4 * shard.used >= 3 * shard.mask and not resize_shard(rows, shard, 2 * (shard.mask + 1)):
         return NULL
-    entry = <DictEntry*>hc_alloc(usable_size(size))
+    entry = <DictEntry*>hc_alloc(size)
     if entry == NULL:
         return NULL
     entry.index, entry.size = rows.count, <uint32_t>string.size
@@ -245,7 +245,7 @@ cdef DictEntry* dict_unlink(Dict* entries, Argument* string) noexcept nogil:
 
 
 cdef void dict_shrink(Dict* rows) noexcept nogil:
-    cdef DictEntry** ptr = <DictEntry**>realloc(rows.ptr, rows.capacity // 2 * sizeof(DictEntry*))
+    cdef DictEntry** ptr = <DictEntry**>hc_realloc(rows.ptr, rows.capacity // 2 * sizeof(DictEntry*))
     if ptr != NULL:
         rows.bytes_used -= allocation_size(rows.capacity * sizeof(DictEntry*))
         rows.bytes_used += allocation_size(rows.capacity // 2 * sizeof(DictEntry*))
@@ -269,14 +269,14 @@ cdef bint dict_copy(Dict* entries, Dict* copy, size_t (*behind)(DictEntry*) noex
     cdef size_t size
     cdef DictShard* shard
     dict_free(copy)
-    copy.shards = <DictShard*>calloc(entries.shard_mask + 1, sizeof(DictShard))
-    copy.ptr = <DictEntry**>malloc(entries.capacity * sizeof(DictEntry*))
+    copy.shards = <DictShard*>hc_calloc(entries.shard_mask + 1, sizeof(DictShard))
+    copy.ptr = <DictEntry**>hc_alloc(entries.capacity * sizeof(DictEntry*))
     if copy.shards == NULL or (copy.ptr == NULL and entries.capacity):
         return False
     copy.shard_mask, copy.capacity, copy.bytes_used = entries.shard_mask, entries.capacity, entries.bytes_used
     for i in range(entries.count):
         size = DICT_ENTRY_HEAD_BYTES + entries.ptr[i].size + behind(entries.ptr[i])
-        copy.ptr[i] = <DictEntry*>hc_alloc(usable_size(size))
+        copy.ptr[i] = <DictEntry*>hc_alloc(size)
         if copy.ptr[i] == NULL:
             return False
         memcpy(copy.ptr[i], entries.ptr[i], size)
@@ -284,7 +284,7 @@ cdef bint dict_copy(Dict* entries, Dict* copy, size_t (*behind)(DictEntry*) noex
     for i in range(entries.shard_mask + 1):
         shard = &copy.shards[i]
         shard.mask, shard.used = entries.shards[i].mask, entries.shards[i].used
-        shard.ptr = <uint64_t*>malloc((shard.mask + 1) * sizeof(uint64_t))
+        shard.ptr = <uint64_t*>hc_alloc((shard.mask + 1) * sizeof(uint64_t))
         if shard.ptr == NULL:
             return False
         for index in range(shard.mask + 1):

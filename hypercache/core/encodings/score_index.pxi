@@ -27,6 +27,7 @@ cdef struct ScoreIndex:
     uint32_t used
     uint32_t capacity
     int64_t total
+    Py_ssize_t blocks_bytes  # memory use of the blocks
 
 cdef struct ScorePosition:
     # A block and an offset in it. The offset can be past the end only in the last block.
@@ -48,16 +49,31 @@ cdef inline bint is_before(ScoreItem* each, double score, const char* text, size
 cdef void score_index_free(ScoreIndex* order) noexcept nogil:
     cdef uint32_t i
     for i in range(order.used):
-        free(order.blocks[i])
-    free(order.blocks)
-    free(order.counts)
-    free(order.firsts)
+        hc_free(order.blocks[i])
+    hc_free(order.blocks)
+    hc_free(order.counts)
+    hc_free(order.firsts)
     memset(order, 0, sizeof(ScoreIndex))
 
 
 cdef inline Py_ssize_t score_index_bytes(ScoreIndex* order) noexcept nogil:
-    """Estimate the memory use, assuming that blocks are 75% full."""
-    return <Py_ssize_t>(order.total * sizeof(ScoreItem) * 4 // 3 + order.used * 32)
+    """Return the memory use."""
+    return order.blocks_bytes + order.capacity * <Py_ssize_t>(sizeof(ScoreItem*) + sizeof(uint32_t) + sizeof(ScoreItem))
+
+
+cdef ScoreItem* resize_block(ScoreIndex* order, uint32_t pos, uint32_t capacity) noexcept nogil:
+    """Change the capacity of a block and return it. If out of memory, return NULL and leave it unchanged."""
+    cdef Py_ssize_t before = block_size(order.blocks[pos])
+    cdef ScoreItem* block = <ScoreItem*>hc_realloc(order.blocks[pos], capacity * sizeof(ScoreItem))
+    if block != NULL:
+        order.blocks[pos] = block
+        order.blocks_bytes += <Py_ssize_t>block_size(block) - before
+    return block
+
+
+cdef inline void free_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
+    order.blocks_bytes -= block_size(order.blocks[pos])
+    hc_free(order.blocks[pos])
 
 
 cdef inline ScoreItem* next_item(ScoreIndex* order, ScorePosition* spot) noexcept nogil:
@@ -170,10 +186,9 @@ cdef bint score_index_insert(ScoreIndex* order, double score, DictEntry* entry) 
         count = order.counts[spot.block]
     block = order.blocks[spot.block]
     if count >= BLOCK_MIN_COUNT and not count & (count - 1):
-        block = <ScoreItem*>realloc(block, 2 * count * sizeof(ScoreItem))
+        block = resize_block(order, spot.block, 2 * count)
         if block == NULL:
             return False
-        order.blocks[spot.block] = block
     memmove(&block[spot.offset + 1], &block[spot.offset], (count - spot.offset) * sizeof(ScoreItem))
     block[spot.offset].score = score
     block[spot.offset].row = entry
@@ -191,33 +206,34 @@ cdef bint insert_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
     cdef ScoreItem* block
     if order.used == order.capacity:
         capacity = 2 * order.capacity if order.capacity else 1
-        grown = realloc(order.blocks, capacity * sizeof(ScoreItem*))
+        grown = hc_realloc(order.blocks, capacity * sizeof(ScoreItem*))
         if grown == NULL:
             return False
         order.blocks = <ScoreItem**>grown
-        grown = realloc(order.counts, capacity * sizeof(uint32_t))
+        grown = hc_realloc(order.counts, capacity * sizeof(uint32_t))
         if grown == NULL:
             return False
         order.counts = <uint32_t*>grown
-        grown = realloc(order.firsts, capacity * sizeof(ScoreItem))
+        grown = hc_realloc(order.firsts, capacity * sizeof(ScoreItem))
         if grown == NULL:
             return False
         order.firsts = <ScoreItem*>grown
         order.capacity = capacity
-    block = <ScoreItem*>malloc(BLOCK_MIN_COUNT * sizeof(ScoreItem))
+    block = <ScoreItem*>hc_alloc(BLOCK_MIN_COUNT * sizeof(ScoreItem))
     if block == NULL:
         return False
     memmove(&order.blocks[pos + 1], &order.blocks[pos], (order.used - pos) * sizeof(ScoreItem*))
     memmove(&order.counts[pos + 1], &order.counts[pos], (order.used - pos) * sizeof(uint32_t))
     memmove(&order.firsts[pos + 1], &order.firsts[pos], (order.used - pos) * sizeof(ScoreItem))
     order.blocks[pos] = block
+    order.blocks_bytes += block_size(block)
     order.counts[pos] = 0
     order.used += 1
     return True
 
 
 cdef void remove_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
-    free(order.blocks[pos])
+    free_block(order, pos)
     order.used -= 1
     memmove(&order.blocks[pos], &order.blocks[pos + 1], (order.used - pos) * sizeof(ScoreItem*))
     memmove(&order.counts[pos], &order.counts[pos + 1], (order.used - pos) * sizeof(uint32_t))
@@ -227,11 +243,10 @@ cdef void remove_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
 cdef bint split_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
     """Move the upper half of a full block into the empty block after it. If out of memory, remove that block and return False."""
     cdef uint32_t half = BLOCK_COUNT // 2
-    cdef ScoreItem* block = <ScoreItem*>realloc(order.blocks[pos + 1], BLOCK_COUNT * sizeof(ScoreItem))
+    cdef ScoreItem* block = resize_block(order, pos + 1, BLOCK_COUNT)
     if block == NULL:
         remove_block(order, pos + 1)
         return False
-    order.blocks[pos + 1] = block
     memcpy(block, &order.blocks[pos][half], half * sizeof(ScoreItem))
     order.counts[pos] = order.counts[pos + 1] = half
     order.firsts[pos + 1] = block[0]
@@ -264,10 +279,9 @@ cdef void merge_blocks(ScoreIndex* order, uint32_t pos) noexcept nogil:
     cdef ScoreItem* block
     if count > BLOCK_COUNT // 2:
         return
-    block = <ScoreItem*>realloc(order.blocks[pos], BLOCK_COUNT // 2 * sizeof(ScoreItem))
+    block = resize_block(order, pos, BLOCK_COUNT // 2)
     if block == NULL:
         return
-    order.blocks[pos] = block
     memcpy(&block[order.counts[pos]], order.blocks[pos + 1], order.counts[pos + 1] * sizeof(ScoreItem))
     order.counts[pos] = count
     remove_block(order, pos + 1)
@@ -287,7 +301,7 @@ cdef void score_index_remove_range(ScoreIndex* order, int64_t begin, int64_t end
         order.counts[last.block] -= last.offset
         order.counts[first.block] = first.offset
         for i in range(kept, last.block):
-            free(order.blocks[i])
+            free_block(order, i)
         memmove(&order.blocks[kept], &order.blocks[last.block], (order.used - last.block) * sizeof(ScoreItem*))
         memmove(&order.counts[kept], &order.counts[last.block], (order.used - last.block) * sizeof(uint32_t))
         memmove(&order.firsts[kept], &order.firsts[last.block], (order.used - last.block) * sizeof(ScoreItem))

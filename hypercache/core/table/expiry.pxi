@@ -30,7 +30,7 @@ cdef class Expiry:
             node.due = due
             if not node.count and node.ptr != NULL:
                 used[0] -= allocation_size(fanout(depth) * sizeof(Node))
-                free(node.ptr)
+                hc_free(node.ptr)
                 node.ptr = NULL
                 node.size = 0
                 node.due = NEVER

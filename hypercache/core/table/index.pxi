@@ -172,7 +172,7 @@ cdef void remove_entry(uint64_t* entries, uint32_t bucket_count, uint32_t pos) n
 cdef bint resize(Node* leaf, uint32_t bucket_count, Py_ssize_t* used) noexcept nogil:
     """Rehash a leaf into a new number of buckets. Return False if out of memory."""
     cdef uint64_t* old = <uint64_t*>leaf.ptr
-    cdef uint64_t* entries = <uint64_t*>calloc(bucket_count, sizeof(uint64_t))
+    cdef uint64_t* entries = <uint64_t*>hc_calloc(bucket_count, sizeof(uint64_t))
     cdef uint32_t i
     if entries == NULL:
         return False
@@ -182,7 +182,7 @@ cdef bint resize(Node* leaf, uint32_t bucket_count, Py_ssize_t* used) noexcept n
     used[0] += allocation_size(bucket_count * sizeof(uint64_t))
     if old != NULL:
         used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
-        free(old)
+        hc_free(old)
     leaf.ptr = entries
     leaf.size = bucket_count
     return True
@@ -190,7 +190,7 @@ cdef bint resize(Node* leaf, uint32_t bucket_count, Py_ssize_t* used) noexcept n
 
 cdef bint fork(Node* node, int depth, Py_ssize_t* used) noexcept nogil:
     """Allocate the children of an empty node. Return False if out of memory."""
-    cdef Node* nodes = <Node*>calloc(fanout(depth), sizeof(Node))
+    cdef Node* nodes = <Node*>hc_calloc(fanout(depth), sizeof(Node))
     cdef int which
     if nodes == NULL:
         return False
@@ -224,7 +224,7 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
             for which in range(fanout(depth)):
                 drop_leaf(child_at(&parts, which), used)
             used[0] -= allocation_size(fanout(depth) * sizeof(Node))
-            free(parts.ptr)
+            hc_free(parts.ptr)
             return False
         add_entry(<uint64_t*>part.ptr, part.size, entries[i])
         part.count += 1
@@ -234,7 +234,7 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
             if deadline < part.due:
                 part.due = deadline
     used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
-    free(entries)
+    hc_free(entries)
     leaf.ptr = parts.ptr
     leaf.size = FORK
     return True
@@ -253,7 +253,7 @@ cdef inline void drop_leaf(Node* leaf, Py_ssize_t* used) noexcept nogil:
     """Free a leaf's buckets, but not its records."""
     if leaf.ptr != NULL:
         used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
-        free(leaf.ptr)
+        hc_free(leaf.ptr)
         leaf.ptr = NULL
         leaf.size = 0
 
@@ -303,7 +303,7 @@ cdef void shrink_path(Path* path, Py_ssize_t* used) noexcept nogil:
             return
         if node.ptr != NULL:
             used[0] -= allocation_size(fanout(depth) * sizeof(Node) if node.size == FORK else node.size * sizeof(uint64_t))
-            free(node.ptr)
+            hc_free(node.ptr)
             node.ptr = NULL
             node.size = 0
         node.due = NEVER

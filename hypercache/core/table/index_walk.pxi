@@ -69,7 +69,7 @@ cdef void free_subtree(Node* node, int depth, int limit, Py_ssize_t* used, Py_ss
                 if (not limit or used[0] < minimum) and node.count:
                     return
         used[0] -= allocation_size(node.size * sizeof(uint64_t))
-    free(node.ptr)
+    hc_free(node.ptr)
     node.ptr = NULL
     node.size = 0
 

@@ -107,14 +107,14 @@ cdef bint reinsert(Table table, Record* record, uint32_t slot, bint as_copy, Py_
     if node.ptr != NULL and entry_of(node, hashed, key_ptr(record), key_size(record)) != NULL:
         return True
     if as_copy:
-        copy = <Record*>hc_alloc(usable_size(size_of(record)))
+        copy = <Record*>hc_alloc(size_of(record))
         if copy != NULL:
             memcpy(copy, record, size_of(record))
             used[0] += record_memory(record)
     if copy == NULL or not reserve_bucket(node, used) or (extension_of(copy) != NULL and not reserve_tags(table, tags_of(copy))):
         if as_copy and copy != NULL:
             used[0] -= record_memory(copy)
-            free(copy)
+            hc_free(copy)
         shrink_path(&path, used)
         return False
     if as_copy and copy.value_size == OBJECT:

@@ -36,92 +36,6 @@ cdef enum:
     LAZY_FREE_MAX_COUNT = 8  # if this many values await lazy freeing, a large string is freed at once
     LAZY_FREE_STEP_COUNT = 2000  # collection members freed per step
 
-cdef extern from *:
-    """
-    #include <unistd.h>
-
-    /* Allocations made with hc_alloc that hc_free has not freed yet. */
-    static Py_ssize_t hc_live_count;
-
-    /* glibc merges all freed chunks at the next large request, which takes 30 ms after a million records. So make one regularly. */
-    static void hc_free(void *at)
-    {
-        static unsigned freed;
-        void *volatile much;
-        free(at);
-        hc_live_count--;
-        if (++freed % 256 == 0) {
-            much = malloc(2048);
-            free(much);
-        }
-    }
-
-    /* glibc returns the free end of its heap to the system in one call, which takes 60 ms after five million records. A small
-       allocation (a pin) every few megabytes splits that into steps. Pins use only malloc, free and sbrk, so they are harmless
-       if another allocator is preloaded. */
-    #if defined(__GLIBC__) && !defined(__SANITIZE_ADDRESS__)
-    enum {
-        HC_PINNED_BYTES = 4 << 20,
-        HC_RETRY_BYTES = 1 << 16,
-        HC_PIN_BYTES = 2048,
-        /* glibc keeps up to 64 MiB free at the end of the heap (mallopt(3), the dynamic M_TRIM_THRESHOLD). */
-        HC_UNPIN_BYTES = (64 << 20) + HC_PINNED_BYTES
-    };
-    typedef struct hc_pin_s {
-        struct hc_pin_s *previous;
-        Py_ssize_t live_count; /* hc_live_count when the pin was placed */
-    } hc_pin_t;
-    static hc_pin_t *hc_last_pin;
-    static char *hc_next_pin;
-
-    static void hc_pin(char *at)
-    {
-        hc_pin_t *pin;
-        /* Memory above the program break is not part of the heap. */
-        if (at >= (char *)sbrk(0))
-            return;
-        pin = malloc(HC_PIN_BYTES);
-        hc_next_pin = at + HC_RETRY_BYTES;
-        /* A pin is of use only if it comes from the end of the heap. */
-        if (pin && (char *)pin > at && (char *)pin < (char *)sbrk(0)) {
-            pin->previous = hc_last_pin;
-            pin->live_count = hc_live_count;
-            hc_last_pin = pin;
-            hc_next_pin = (char *)pin + HC_PINNED_BYTES;
-        } else {
-            free(pin);
-        }
-    }
-
-    static inline void *hc_alloc(size_t size)
-    {
-        char *at = malloc(size);
-        hc_live_count++;
-        if (at >= hc_next_pin)
-            hc_pin(at);
-        return at;
-    }
-
-    /* Frees the last pin if the data set has shrunk below it and it is near the end of the heap. Returns whether it did. */
-    static int hc_unpin(void)
-    {
-        hc_pin_t *pin = hc_last_pin;
-        if (!pin || hc_live_count >= pin->live_count || (char *)sbrk(0) - (char *)pin > HC_UNPIN_BYTES)
-            return 0;
-        hc_last_pin = pin->previous;
-        hc_next_pin = hc_last_pin ? (char *)hc_last_pin + HC_PINNED_BYTES : NULL;
-        free(pin);
-        return 1;
-    }
-    #else
-    #define hc_alloc malloc
-    static int hc_unpin(void) { return 0; }
-    #endif
-    """
-    void hc_free(void* at) noexcept nogil
-    void* hc_alloc(size_t size) noexcept nogil
-    bint hc_unpin() noexcept nogil
-
 cdef extern from "Python.h":
     Py_ssize_t Py_REFCNT(PyObject* value) noexcept
 
@@ -162,18 +76,6 @@ cdef packed struct ObjectRef:
     # An owned reference to a Python object, and its memory use when it was stored. The object may have changed in place since.
     PyObject* value
     int64_t weight
-
-
-cdef inline Py_ssize_t allocation_size(size_t size) noexcept nogil:
-    """Return the memory that an allocation uses, including the allocator's overhead and rounding."""
-    if size >= 131072:
-        return <Py_ssize_t>((size + 16 + 4095) & ~<size_t>4095)
-    return 32 if size <= 24 else <Py_ssize_t>((size + 23) & ~<size_t>15)
-
-
-cdef inline size_t usable_size(size_t size) noexcept nogil:
-    """Round a size up to what the allocator would provide anyway, so that a value can grow a little in place."""
-    return allocation_size(size) - (16 if size >= 131072 else 8)
 
 
 cdef inline size_t key_size(Record* record) noexcept nogil:

@@ -246,7 +246,7 @@ cdef inline bint push_entry(Table table, QueueEntry entry) noexcept:
     cdef S3Fifo* fifo = &table.s3fifo
     cdef QueueBlock* block
     if fifo.last == NULL or fifo.tail == BLOCK_ENTRIES_COUNT:
-        block = <QueueBlock*>malloc(sizeof(QueueBlock))
+        block = <QueueBlock*>hc_alloc(sizeof(QueueBlock))
         if block == NULL:
             return False
         table.account(allocation_size(sizeof(QueueBlock)))
@@ -295,7 +295,7 @@ cdef void free_first_block(Table table) noexcept:
     fifo.first, fifo.head = block.next, 0
     if fifo.first == NULL:
         fifo.last = NULL
-    free(block)
+    hc_free(block)
     table.account(-allocation_size(sizeof(QueueBlock)))
 
 
@@ -403,7 +403,7 @@ cdef void resize_ghosts(Table table) noexcept:
         return
     free_ghosts(table)
     if wanted:
-        fifo.ghosts = <GhostBucket*>calloc(wanted, sizeof(GhostBucket))
+        fifo.ghosts = <GhostBucket*>hc_calloc(wanted, sizeof(GhostBucket))
     if fifo.ghosts != NULL:
         fifo.buckets = <uint32_t>wanted
         table.account(allocation_size(wanted * sizeof(GhostBucket)))
@@ -413,7 +413,7 @@ cdef void free_ghosts(Table table) noexcept:
     cdef S3Fifo* fifo = &table.s3fifo
     if fifo.ghosts != NULL:
         table.account(-allocation_size(fifo.buckets * sizeof(GhostBucket)))
-        free(fifo.ghosts)
+        hc_free(fifo.ghosts)
         fifo.ghosts, fifo.buckets = NULL, 0
 
 

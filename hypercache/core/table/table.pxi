@@ -24,6 +24,7 @@ cdef enum:
     USES_MAX = 255
     USES_FACTOR = 10
     SLOTS_COUNT = 16384
+    BUCKET_SHARE_BYTES = 12  # a record's share of its leaf, at the average load
     RESTORE_STEP_COUNT = 512
     FLUSHED_MAX_COUNT = 4  # flushed trees that may wait for `release`; one more flush frees the oldest at once
     PREFETCH_DISTANCE = 8  # prefetch distance
@@ -81,8 +82,6 @@ cdef class Table:
     cdef TagIndex tagged
     # None unless a plug-in has subscribed.
     cdef public ChangedKeys changed_keys
-    # Whether `release` has freed records and is still returning their memory to the system.
-    cdef bint is_shrinking
     # Clock hand of eviction: the leaf and bucket after the last sample.
     cdef IndexCursor hand
     cdef uint32_t hand_bucket
@@ -256,7 +255,7 @@ cdef class Table:
     def size_of(self, bytes key not None):
         """Return a record's memory use in bytes, or 0 if the key is absent."""
         cdef Record* record = self.find(key)
-        return 0 if record == NULL else record_memory(record) + 2 * sizeof(uint64_t)
+        return 0 if record == NULL else record_memory(record) + BUCKET_SHARE_BYTES
 
     def put(self, bytes key not None, value not None, int64_t deadline, stamp, bint modifies=False):
         """Set a record; return whether the key is new."""
@@ -574,7 +573,7 @@ cdef class Table:
         self.root.due = earliest_deadline(&self.root, 0)
         if not self.root.count:
             used -= allocation_size(128 * sizeof(Node))
-            free(self.root.ptr)
+            hc_free(self.root.ptr)
             self.root.ptr = NULL
         self.account(used)
         return work.seen, work.removed, work.removed_keys
@@ -772,16 +771,11 @@ cdef class Table:
             if not tree.root.count:
                 self.garbage.pop()
             self.account(used)
-            self.is_shrinking = True
             return True
         if self.flushed:
             restore_some(self, limit)
             return True
-        if s3fifo_trim(self, limit):
-            return True
-        # Pins are process-wide. After a flush this table frees all it can; otherwise it frees one per call.
-        self.is_shrinking = hc_unpin() and self.is_shrinking
-        return self.is_shrinking
+        return s3fifo_trim(self, limit)
 
     # Used by the commands
 
@@ -875,13 +869,13 @@ cdef class Table:
             flags |= FOREIGN
             whole = HEAD_BYTES + size + length + tail_size(flags) + extension_size(tag_list.size, count_tags(tag_list))
         if record == NULL:
-            record = <Record*>hc_alloc(usable_size(whole))
+            record = <Record*>hc_alloc(whole)
             if (
                 record == NULL
                 or (entry == NULL and not reserve_bucket(node, &used))
                 or (is_extended and not reserve_tags(self, tag_list))
             ):
-                free(record)
+                hc_free(record)
                 return abort_write(self, &path, used)
             memcpy(<char*>record + HEAD_BYTES, key, size)
             if old != NULL:
@@ -1030,7 +1024,7 @@ cdef class Table:
         used = allocation_size(whole) - allocation_size(size_of(old))
         kept = younger and not old.key_size & AFTER_SNAPSHOT
         if kept:
-            record = <Record*>hc_alloc(usable_size(whole))
+            record = <Record*>hc_alloc(whole)
             if record == NULL:
                 raise MemoryError
             memcpy(record, old, HEAD_BYTES + key_size(old) + value_size(old))
@@ -1038,8 +1032,7 @@ cdef class Table:
                 Py_INCREF(value_of(record))
             flags |= AFTER_SNAPSHOT
         elif used:
-            # The deadline is at the end, so realloc can usually leave a large value in place.
-            record = <Record*>realloc(old, usable_size(whole))
+            record = <Record*>hc_realloc(old, whole)
             if record == NULL:
                 raise MemoryError
         if record != old:

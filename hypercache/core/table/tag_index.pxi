@@ -21,7 +21,7 @@ cdef packed struct TagPosition:
     uint32_t index
 
 cdef enum:
-    TAG_ENTRIES_MIN_CAPACITY = 3  # the smallest allocation holds this many
+    TAG_ENTRIES_MIN_CAPACITY = 2  # the smallest allocation holds this many
 
 
 cdef inline TagPosition* positions_of(Record* record) noexcept nogil:
@@ -92,7 +92,7 @@ cdef class TagIndex:
         """Free up to `count` tags of a discarded index. Return whether any remain."""
         cdef uint32_t i
         for i in range(self.tags.count - min(count, self.tags.count), self.tags.count):
-            free((<TagEntries*>entry_payload(self.tags.ptr[i])).ptr)
+            hc_free((<TagEntries*>entry_payload(self.tags.ptr[i])).ptr)
         return dict_free_some(&self.tags, count)
 
     cdef inline Py_ssize_t memory(self) noexcept:
@@ -176,7 +176,7 @@ cdef class TagIndex:
             number += 1
 
     cdef bint resize(self, TagEntries* entries, uint32_t capacity) noexcept:
-        cdef uint64_t* ptr = <uint64_t*>realloc(entries.ptr, capacity * sizeof(uint64_t))
+        cdef uint64_t* ptr = <uint64_t*>hc_realloc(entries.ptr, capacity * sizeof(uint64_t))
         if ptr == NULL:
             return False
         self.entries_bytes += allocation_size(capacity * sizeof(uint64_t)) - entries_memory(entries)
@@ -191,7 +191,7 @@ cdef class TagIndex:
                 self.resize(entries, entries.capacity // 2)
             return
         self.entries_bytes -= entries_memory(entries)
-        free(entries.ptr)
+        hc_free(entries.ptr)
         dict_free_entry(&self.tags, dict_unlink(&self.tags, tag), sizeof(TagEntries))
         if not self.tags.count:
             self.free_dict()

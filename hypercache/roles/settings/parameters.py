@@ -100,6 +100,7 @@ def _of_memory(keyspace: Keyspace, policies: Mapping[str, EvictionPolicy]) -> li
         Parameter("maxmemory", lambda: str(keyspace.maxmemory), set_maxmemory),
         Parameter("maxmemory-policy", lambda: redis_names.get(keyspace.policy.name, keyspace.policy.name), set_policy),
         _number("maxmemory-samples", keyspace, "samples", 1, 64),
+        _switch("activedefrag", keyspace.defragmenter, "is_enabled"),
     ]
 
 

@@ -18,7 +18,7 @@ _WHOLE_PERCENT: Final = 100
 _SWITCHES: Final = {
     **dict.fromkeys(
         (
-            *("activedefrag", "aof-timestamp-enabled"),
+            "aof-timestamp-enabled",
             *("lazyfree-lazy-eviction", "lazyfree-lazy-expire", "lazyfree-lazy-server-del", "lazyfree-lazy-user-del"),
             *("lazyfree-lazy-user-flush", "no-appendfsync-on-rewrite", "rdb-del-sync-files", "repl-disable-tcp-nodelay"),
             "replica-lazy-flush",

@@ -223,6 +223,10 @@ class ProcessStats:
         """Record the current memory use, excluding data, as the start-up baseline."""
         self._startup = max(0, resident_bytes() - self._keyspace.used_bytes())
 
+    def excess_bytes(self) -> int:
+        """Return the resident memory beyond the start-up baseline and the data."""
+        return resident_bytes() - self._startup - self._keyspace.used_bytes()
+
     def server(self) -> Mapping[str, str | int | float]:
         """Return the process fields of INFO's server section."""
         system = platform.uname()

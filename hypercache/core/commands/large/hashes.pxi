@@ -143,7 +143,7 @@ cdef int hash_set(Dict* entries, Argument* field, Argument* value) except -1:
     else:
         before = DICT_ENTRY_HEAD_BYTES + field.size + hash_payload_size(item)
         if allocation_size(before) != allocation_size(after):
-            item = <DictEntry*>realloc(item, usable_size(after))
+            item = <DictEntry*>hc_realloc(item, after)
             if item != NULL:
                 entries.ptr[item.index] = item
                 entry[0] = make_bucket(item, hashed)

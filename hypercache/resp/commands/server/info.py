@@ -103,7 +103,7 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "maxmemory_human": human(limit),
         "maxmemory_policy": _setting(server, "maxmemory-policy"),
         "mem_not_counted_for_evict": 0,
-        "active_defrag_running": 0,
+        **server.keyspace.defragmenter.memory_fields(),
         # Flushed data that is not yet freed. Checking for it frees a small part.
         "lazyfree_pending_objects": sum(store.release_one() for store in server.keyspace.all_stores()),
     }
@@ -144,6 +144,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         # Snapshots are written without forking.
         "latest_fork_usec": 0,
         "total_forks": 0,
+        **server.keyspace.defragmenter.stats_fields(),
         "migrate_cached_sockets": 0 if server.local.targets is None else len(server.local.targets),
         **server.trackers.stats(),
         **({} if server.local.fill_leases is None else server.local.fill_leases.stats()),

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import ctypes
 from functools import partial
-from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.commands.server.info import human
 from hypercache.resp.replies import OK, bulk, double, integer, mapping, nil, text, verbatim
 from hypercache.resp.table import Needs, command, container
-from hypercache.values import type_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -39,16 +37,12 @@ _command = partial(command, group=_GROUP, since="4.0.0")
     access="RO",
     needs=Needs.KEY,
     syntax="&key [SAMPLES:#count]",
-    complexity="O(1) for a string, at most O(N) for N elements",
+    complexity="O(1)",
 )
 def memory_usage(session: Session, args: list[bytes]) -> bytes:
     if len(args) not in (3, 5) or (len(args) == 5 and args[3].upper() != b"SAMPLES"):
         raise CommandError("ERR syntax error")
-    key = args[2]
-    value = session.store.peek(key)
-    if value is not None and type(value) is not bytes:
-        return integer(getsizeof(key) + type_of(value).measure(value))
-    used = session.store.memory_of(key)
+    used = session.store.memory_of(args[2])
     return nil(session.resp) if used is None else integer(used)
 
 
@@ -144,7 +138,8 @@ def memory_malloc_stats(session: Session, args: list[bytes]) -> bytes:
     complexity="O(N) for N pages of free memory",
 )
 def memory_purge(session: Session, args: list[bytes]) -> bytes:
-    """Return free heap memory to the operating system, if the C library supports it (glibc)."""
+    """Return the free slabs to the operating system, and the free heap memory if the C library supports that (glibc)."""
+    session.keyspace.defragmenter.purge()
     if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
         trim(ctypes.c_size_t(0))
     return OK

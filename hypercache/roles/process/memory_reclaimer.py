@@ -1,0 +1,113 @@
+"""The service that keeps a node's resident memory close to the size of its data (docs/internals/memory.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.application.service import Service
+
+from hypercache.core import COMPILED
+from hypercache.limits import (
+    DEFRAG_CPU_MAX_PERCENT,
+    HEAP_TRIM_INTERVAL_SECONDS,
+    HEAP_TRIM_MIN_BYTES,
+    HEAP_TRIM_THRESHOLD_PERCENT,
+    HEAP_TRIM_WINDOW_SECONDS,
+    MAINTENANCE_STEP_SECONDS,
+    MEMORY_CHECK_SECONDS,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+    from hypercache.store import Keyspace
+
+
+class MemoryReclaimer(Service):
+    """Runs the keyspace's `Defragmenter` and trims the C heap, in steps between which clients are served.
+
+    It is not part of the assembly that the simulator runs, because the state of the allocators is not reproducible.
+
+    Args:
+        keyspace: the node's stores.
+        clock: schedules the steps.
+        timer: returns seconds, for the length of a step.
+        excess_bytes: returns the resident memory beyond the data and the size of the empty node.
+        is_suspended: returns whether a suspended script is using the stores.
+    """
+
+    name = "memory reclaimer"
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        clock: IReactorTime,
+        *,
+        timer: Callable[[], float],
+        excess_bytes: Callable[[], int],
+        is_suspended: Callable[[], bool],
+    ) -> None:
+        self._keyspace = keyspace
+        self._clock = clock
+        self._timer = timer
+        self._excess_bytes = excess_bytes
+        self._is_suspended = is_suspended
+        self._steps: Generator[None] | None = None
+        self._next_step: IDelayedCall | None = None
+        self._check_at = self._trim_at = 0.0
+        # The size of the data at the last check for trimming, and until when its last change justifies trimming.
+        self._used_bytes = 0
+        self._trims_until = 0.0
+
+    def stopService(self) -> None:
+        """Abandon the work in progress."""
+        super().stopService()
+        if self._next_step is not None:
+            self._next_step.cancel()
+        if self._steps is not None:
+            self._steps.close()
+        self._steps = self._next_step = None
+
+    def tick(self) -> None:
+        """Start or resume the work that is due. The node's maintenance calls this, so an idle node needs no further timer."""
+        if not COMPILED or not self.running or self._next_step is not None:
+            return
+        if self._steps is None:
+            if self._clock.seconds() < self._check_at:
+                return
+            self._steps = self._work()
+        self._run_some()
+
+    def _run_some(self) -> None:
+        self._next_step = None
+        if self._steps is None or self._is_suspended():
+            return
+        end = self._timer() + MAINTENANCE_STEP_SECONDS
+        for _ in self._steps:
+            if self._timer() > end:
+                percent = self._keyspace.defragmenter.cpu_percent or DEFRAG_CPU_MAX_PERCENT
+                self._next_step = self._clock.callLater(MAINTENANCE_STEP_SECONDS * (100 / percent - 1), self._run_some)
+                return
+        self._steps, self._check_at = None, self._clock.seconds() + MEMORY_CHECK_SECONDS
+
+    def _work(self) -> Generator[None]:
+        yield from self._keyspace.defragmenter.steps(self._keyspace.tables, self._clock.seconds)
+        if self._clock.seconds() >= self._trim_at:
+            yield from self._trim_heap()
+
+    def _trim_heap(self) -> Iterator[None]:
+        """Trim the heap if the process is too large. The cause may be another, so give up some time after the data has changed."""
+        from hypercache.core._compiled import HeapTrim
+
+        now, used = self._clock.seconds(), self._keyspace.used_bytes()
+        self._trim_at = now + HEAP_TRIM_INTERVAL_SECONDS
+        if used != self._used_bytes:
+            self._used_bytes, self._trims_until = used, now + HEAP_TRIM_WINDOW_SECONDS
+        excess = self._excess_bytes() if now < self._trims_until else 0
+        if excess > max(HEAP_TRIM_MIN_BYTES, used * HEAP_TRIM_THRESHOLD_PERCENT // 100):
+            # Gaps that an earlier pass has returned count towards the limit too.
+            trim = HeapTrim(2 * (self._keyspace.peak_bytes + excess))
+            while trim.step():
+                yield

@@ -1,0 +1,232 @@
+"""Defragmentation empties sparse slabs, and changes nothing that commands can see."""
+
+from __future__ import annotations
+
+import random
+import sys
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.core import COMPILED, REASON
+from hypercache.store.defragmenter import slab_usage
+from hypercache.values import encoded
+from hypercache.values.hashes import Hash
+from hypercache.values.lists import List
+from hypercache.values.sets import Set
+from hypercache.values.sorted_sets import SortedSet
+from hypercache.values.tags import Tagged, pack_tags
+from tests.core.tables import NOW_MS, TAG, fill, new_table, rows_of, take_all
+
+if COMPILED:
+    from hypercache.core import _compiled
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.store.table import Table
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
+
+COUNT = 20_000
+COLLECTIONS = (Hash, Set, SortedSet, List)
+
+
+def defragment(table: Table, limit: int = 256, between: Callable[[], object] = lambda: None) -> Any:
+    """Run a whole pass, and return it."""
+    work = _compiled.Defragmentation(table)
+    while work.step(limit):
+        between()
+    _compiled.stop_draining(1 << 30)
+    return work
+
+
+def member(number: int) -> bytes:
+    return b"%060d" % number
+
+
+def add(value: Any, kind: type, number: int) -> None:
+    if kind is List:
+        value.push([member(number)], left=False)
+    else:
+        value.put(member(number), *{Hash: [b"%d" % number], Set: [], SortedSet: [float(number % 50)]}[kind])
+
+
+def collection(kind: type, count: int) -> Any:
+    value = kind()
+    for number in range(count):
+        add(value, kind, number)
+    return value
+
+
+def thinned(value_of: Callable[[int], Any], count: int = COUNT, *, deadline: int = 0, tag: bytes = b"") -> Table:
+    """Return a table from which 90 % of the keys were deleted."""
+    table = new_table("compiled")
+    for number in range(count):
+        table.put(b"%d%b" % (number, tag), value_of(number), deadline, table.next_stamp())
+    for number in range(count):
+        if number % 10:
+            table.delete(b"%d%b" % (number, tag))
+    return table
+
+
+def with_many_collections(kind: type) -> Table:
+    value = collection(kind, 130)
+    return thinned(lambda _: value, 500)
+
+
+def with_thinned_collection(kind: type, count: int = COUNT) -> Table:
+    table = new_table("compiled")
+    table.put(b"k", collection(kind, count), 0, 1)
+    value = table.get(b"k")
+    for number in range(count):
+        if number % 10:
+            value.discard(member(number))
+    table.put(b"k", value, 0, 2)
+    return table
+
+
+def serialized(table: Table) -> list[Any]:
+    return [(key, encoded(value), *rest) for key, value, *rest in rows_of(table)]
+
+
+SHAPES: dict[str, Callable[[], Table]] = {
+    "strings": lambda: thinned(lambda number: b"%0100d" % number),
+    "deadlines": lambda: thinned(lambda number: b"%0100d" % number, deadline=NOW_MS + 1),
+    "one slot": lambda: thinned(lambda number: b"%0100d" % number, tag=TAG),
+    "long strings": lambda: thinned(lambda number: b"%020000d" % number, 1000),
+    "tags": lambda: thinned(lambda number: Tagged(b"v", pack_tags([b"all", member(number)]))),
+    "small hashes": lambda: thinned(lambda number: Hash([(member(number), b"v")])),
+    **{f"many of {kind.__name__}": partial(with_many_collections, kind) for kind in COLLECTIONS},
+    **{f"members of {kind.__name__}": partial(with_thinned_collection, kind) for kind in (Hash, Set, SortedSet)},
+}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_a_pass_empties_the_sparse_slabs_and_keeps_the_data(shape: str) -> None:
+    others = slab_usage().reclaimable
+    table = SHAPES[shape]()
+    rows, used, before = serialized(table), table.used_bytes, slab_usage()
+    work = defragment(table)
+    _compiled.take_idle_bytes()
+    assert slab_usage().reclaimable <= others + (before.reclaimable - min(others, before.reclaimable)) // 10
+    assert slab_usage().allocated <= before.allocated
+    assert work.key_hits + work.key_misses == table.count
+    assert (serialized(table), table.used_bytes) == (rows, used)
+
+
+def test_moving_needs_no_additional_slab() -> None:
+    table = SHAPES["strings"]()
+    sizes = [slab_usage().active]
+    assert defragment(table, between=lambda: sizes.append(slab_usage().active)).hits
+    assert sizes == sorted(sizes, reverse=True)
+
+
+def test_a_second_pass_moves_next_to_nothing() -> None:
+    table = SHAPES["strings"]()
+    first = defragment(table).hits
+    assert defragment(table).hits < first // 10
+
+
+@pytest.mark.parametrize("shape", ["one slot", "tags", "long strings", "members of Hash", "members of SortedSet", "many of List"])
+def test_a_step_is_limited(shape: str) -> None:
+    work = _compiled.Defragmentation(SHAPES[shape]())
+    visited = moved = 0
+    while work.step(50):
+        assert work.hits + work.misses - visited <= 60
+        assert shape != "long strings" or work.hits - moved <= 4
+        visited, moved = work.hits + work.misses, work.hits
+    _compiled.stop_draining(1 << 30)
+    assert moved
+
+
+def test_the_tag_index_follows_moved_records() -> None:
+    table = SHAPES["tags"]()
+    index = table.tag_index
+    before = index.scan(b"all", 1 << 32, COUNT, index.sequence)
+    assert defragment(table).key_hits
+    # Reuse the old blocks, so that a stale pointer would show.
+    other = SHAPES["tags"]()
+    assert index.scan(b"all", 1 << 32, COUNT, index.sequence) == before
+    for number in range(0, COUNT, 10):
+        assert index.scan(member(number), 1, 1, index.sequence) == (0, [b"%d" % number])
+        table.delete(b"%d" % number)
+    assert (table.used_bytes, other.count) == (0, COUNT // 10)
+
+
+def test_a_snapshot_reads_moved_records_once() -> None:
+    table = SHAPES["strings"]()
+    expected = rows_of(table)
+    snapshot = table.freeze()
+    rows, keys = [], iter([row[0] for row in expected])
+
+    def read_and_write() -> None:
+        rows.extend(snapshot.take(10))
+        table.put(next(keys), b"new" * 33, 0, table.next_stamp())
+
+    assert defragment(table, 64, read_and_write).key_hits
+    assert sorted(rows + take_all(snapshot)) == expected
+
+
+@pytest.mark.parametrize("kind", COLLECTIONS)
+def test_a_collection_may_change_between_steps(kind: type) -> None:
+    rng, table = random.Random(1), new_table("compiled")
+    model = collection(kind, 200)
+    keys = fill(table, 10, model)
+    value = table.get(keys[0])
+    # Growing the collections in turn interleaves their blocks.
+    for number in range(200, 3000):
+        for each in (model, *map(table.get, keys)):
+            add(each, kind, number)
+    del each
+    for key in keys[1:]:
+        table.delete(key)
+
+    def change() -> None:
+        number, adds = rng.randrange(4000), rng.random() < 0.3
+        for each in (model, value):
+            if adds:
+                add(each, kind, number)
+            elif kind is List:
+                each.take(3, left=number % 2 == 0)
+            else:
+                each.discard(member(number))
+
+    assert defragment(table, 3, change).hits > 10
+    for _ in range(300):
+        change()
+    if kind is SortedSet:
+        assert [value.rank(each) for each in model] == [model.rank(each) for each in model]
+    assert all(each in value for each in model)
+    assert sorted(value) == sorted(model)
+    assert kind not in (List, SortedSet) or encoded(value) == encoded(model)
+
+
+@pytest.mark.parametrize("successor", [None, b"text", collection(List, 200), collection(SortedSet, 200), collection(Set, 200)])
+def test_a_collection_may_be_replaced_between_steps(successor: Any) -> None:
+    table = with_thinned_collection(Hash, 5000)
+    work, value = _compiled.Defragmentation(table), table.get(b"k")
+    references = sys.getrefcount(value)
+    assert work.step(100)
+    assert sys.getrefcount(value) == references
+    del value
+    table.delete(b"k")
+    if successor is not None:
+        table.put(b"k", successor, 0, 3)
+    while work.step(100):
+        pass
+    _compiled.stop_draining(1 << 30)
+    assert [row[1] for row in serialized(table)] == ([] if successor is None else [encoded(successor)])
+
+
+def test_blocks_of_every_size_keep_their_content() -> None:
+    table, value = new_table("compiled"), collection(Hash, 200)
+    table.put(b"k", value, 0, 1)
+    value = table.get(b"k")
+    sizes = [(base << shift) + more for shift in range(15) for base in (16, 17, 31) for more in (-16, -15, 0)]
+    for step, size in enumerate([*sizes, *reversed(sizes)]):
+        fields = {b"%03d" % number: bytes([step % 64 + number]) * size for number in range(3)}
+        for field, text in fields.items():
+            value.put(field, text)
+        assert {field: value[field] for field in fields} == fields
