@@ -71,6 +71,9 @@ class Memory:
     evicting: Table | None
 
 class ChangedKeys:
+    watched: dict[bytes, Callable[[], None]]
+    @property
+    def prefixes(self) -> list[bytes]: ...
     def __init__(self, prefixes: list[bytes], limit: int) -> None: ...
     def take(self) -> dict[bytes, None] | None: ...
 

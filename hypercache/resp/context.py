@@ -50,6 +50,7 @@ if TYPE_CHECKING:
         ReplyFence,
         Router,
     )
+    from hypercache.resp.execution.blocking import KeyWatcher
     from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
     from hypercache.resp.execution.incremental import StepScheduler
     from hypercache.resp.snapshots import Snapshots
@@ -112,6 +113,7 @@ class ServerContext:
         snapshots: Snapshots | None = None,
         fill_leases: FillLeaseIssuer | None = None,
         output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES,
+        watch_key: KeyWatcher | None = None,
         **services: Unpack[Services],
     ) -> None:
         self.keyspace = keyspace
@@ -152,7 +154,7 @@ class ServerContext:
         self.scripting = Scripting(self, scripts)
         self.channels = Channels(clock, partial(channel_alias, keyspace))
         self.trackers = Trackers(clock)  # CLIENT TRACKING state
-        self.waiting = None if clock is None else WaitQueues(self, clock)  # blocked clients; if None, commands never block
+        self.waiting = None if clock is None else WaitQueues(self, clock, watch_key)  # if None, commands never block
         self.sentinel = Sentinel(self.channels, keyspace, services.get("advertised"), services.get("no_quorum_reason", str))
         self.config = ServerConfig(Parameters([]), DatabaseMap(self), KeyspaceEvents(self.channels, keyspace), output_max)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Hashable, Iterable, Mapping, Sequence
 from copy import copy
 from enum import IntEnum
 from functools import wraps
@@ -38,6 +38,9 @@ AsyncFunction = Callable[[Session, list[bytes]], Walk]
 _TYPED_GROUPS: Final = frozenset(("hash", "list", "set", "sorted-set", "geo", "stream"))
 """The command groups whose writes need the feature ``TYPES``."""
 
+ANY_CHANGE: Final = "any-change"
+"""The `Blocks.kind` of a plug-in's command that waits for its keys to be written or removed (`hypercache.resp.blocking`)."""
+
 KeyFinder = Callable[[Sequence[bytes]], Sequence[int]]
 """Takes a request and returns the argument indexes of its keys."""
 
@@ -59,12 +62,17 @@ class Blocks(msgspec.Struct, frozen=True):
     Attributes:
         kind: the value type that the command waits for.
         seconds: returns a request's timeout: 0 for forever, None if the request does not block or is invalid.
-        shared: whether new data serves all waiters instead of only the first.
+        shared: whether new data may serve many waiters, so that they are retried together instead of one by one.
         needs_key: whether the command is also retried when an awaited key is deleted or changes type, so that it can fail.
         settle: for requests that depend on the time of the call, such as ``XREAD … $``. Returns a query to run first, and a
             function that builds a time-independent request from its reply. Returns None if the request needs no such step.
         optional: whether requests without a timeout are ordinary commands, which are forwarded together with others.
         empty_replies: the replies that mean "no data yet".
+        key_count: the number of leading keys to wait for; None for all.
+        group: returns a value that is equal for requests that compete for the same data: if one gets nothing, the later ones are
+            not retried. Without it, all commands that are not ``shared`` compete for a type, and those that are never compete.
+        ranks: returns a request's rank for each key. Within a group, lower ranks are retried first.
+        is_ready: gets a value of the awaited type, a group and a rank. Returns False if such a request would get nothing.
     """
 
     kind: str
@@ -74,6 +82,10 @@ class Blocks(msgspec.Struct, frozen=True):
     settle: Callable[[list[bytes]], tuple[list[bytes], Callable[[bytes], list[bytes]]] | None] | None = None
     optional: bool = False
     empty_replies: frozenset[bytes] = frozenset((NIL2, NIL3, null_array(2)))
+    key_count: int | None = None
+    group: Callable[[Sequence[bytes]], Hashable] | None = None
+    ranks: Callable[[Sequence[bytes]], Mapping[bytes, Any]] | None = None
+    is_ready: Callable[[Any, Any, Any], bool] | None = None
 
 
 class Part(msgspec.Struct, frozen=True, gc=False):
@@ -228,6 +240,7 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
     timeout: float = 0.0
     is_async: bool = False
     may_publish: bool = False  # whether it may publish a message on the node to which it is forwarded
+    takes_data: bool = False  # whether it may remove data that blocked clients wait for
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -245,6 +258,9 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
         self.touches_session = self.flags.isdisjoint(("readonly", "write"))
         self.access = self.access or ("RO access" if "readonly" in self.flags else "RW access update")
         self.deletes = "delete" in self.access
+        self.takes_data = self.deletes or (
+            isinstance(self.blocks, Blocks) and self.blocks.kind == ANY_CHANGE and "write" in self.flags
+        )
         self.categories = categories_of(self)
         self.everywhere = bool(self.flushes or self.shares)
         self.is_async = bool(self.timeout)
@@ -258,7 +274,7 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
 
     def _apply_traits(self) -> None:
         reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
-        self.sees_queues = self.deletes or reads_queue or self.runs_script or SEES_QUEUES in self.traits
+        self.sees_queues = self.takes_data or reads_queue or self.runs_script or SEES_QUEUES in self.traits
         has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
         reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
         self.may_publish = self.runs_script or MAY_PUBLISH in self.traits

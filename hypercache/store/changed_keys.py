@@ -11,13 +11,20 @@ from hypercache.core import COMPILED
 from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_MAX_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
 
 class ChangedKeys:
-    """Records the changed keys that have one of ``prefixes``. Beyond ``limit`` bytes, it records only that any key may have."""
+    """Records the changed keys that have one of ``prefixes``. Beyond ``limit`` bytes, it records only that any key may have.
+
+    Attributes:
+        prefixes: the prefixes.
+        watched: by key, a function to call when it may have changed. It runs during the change, so it must not use the table.
+    """
 
     def __init__(self, prefixes: list[bytes], limit: int) -> None:
+        self.prefixes = prefixes
+        self.watched: dict[bytes, Callable[[], None]] = {}
         self._prefixes = tuple(prefixes)
         self._limit = limit
         self._keys: dict[bytes, None] | None = {}
@@ -31,9 +38,13 @@ class ChangedKeys:
     def lose(self) -> None:
         """Record that any key may have changed."""
         self._keys = None
+        for callback in self.watched.values():
+            callback()
 
     def add(self, key: bytes) -> None:
         """Record that a key was written, got a new deadline or was removed."""
+        if key in self.watched:
+            self.watched[key]()
         if self._keys is not None and key not in self._keys and key.startswith(self._prefixes):
             self._keys[key] = None
             self._size += len(key) + CHANGED_KEY_BYTES
@@ -52,3 +63,22 @@ def new_changed_keys(prefixes: Iterable[bytes], limit: int = CHANGED_KEYS_MAX_BY
 
         return CompiledChangedKeys(shortest, limit)
     return ChangedKeys(shortest, limit)
+
+
+def set_recorder(table: Any, recorder: Any) -> None:
+    """Replace a table's recorder, and keep its watched keys. ``recorder`` is None to record no prefixes."""
+    if table.changed_keys is not None and table.changed_keys.watched:
+        recorder = recorder or new_changed_keys(())
+        recorder.watched = table.changed_keys.watched
+    table.changed_keys = recorder
+
+
+def watch_key(store: Any, key: bytes, callback: Callable[[], None] | None) -> None:
+    """Set a key's function in `ChangedKeys.watched`, or remove it. A table has no recorder while it needs none."""
+    table = store.table
+    recorder = table.changed_keys or new_changed_keys(())
+    if callback is None:
+        recorder.watched.pop(key, None)
+    else:
+        recorder.watched[key] = callback
+    table.changed_keys = recorder if recorder.prefixes or recorder.watched else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from hypercache.store.changed_keys import new_changed_keys
+from hypercache.store.changed_keys import new_changed_keys, set_recorder
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -60,4 +60,5 @@ class ChangeFeed:
         self.distribute()
         self.subscriptions = subscriptions
         prefixes = [prefix for each in subscriptions for prefix in each.prefixes]
-        self.store.table.changed_keys = self._recorder = new_changed_keys(prefixes) if prefixes else None
+        self._recorder = new_changed_keys(prefixes) if prefixes else None
+        set_recorder(self.store.table, self._recorder)

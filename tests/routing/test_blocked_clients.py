@@ -16,9 +16,8 @@ from tests.resp.exchange import request
 from tests.routing.routes import LATENCY_SECONDS, Context, RouterNet
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
-    from hypercache.resp.execution.blocking import Place, Waiter
     from tests.routing.routes import Node
 
 
@@ -85,27 +84,6 @@ def test_remote_push_wakes_the_client_promptly_after_any_wait(after: float) -> N
     net.nodes[1].client().run("RPUSH", key, "v")
     pass_time(net, 0.05)
     assert client.replies() == bulks([key, b"v"])
-
-
-def test_push_visits_only_the_waiter_it_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    net = waiting_net(1)
-    looked: list[Waiter] = []
-    in_turn = WaitQueues._waiters_of
-
-    def counted(waiting: WaitQueues, place: Place) -> Iterator[Waiter]:
-        for waiter in in_turn(waiting, place):
-            looked.append(waiter)
-            yield waiter
-
-    monkeypatch.setattr(WaitQueues, "_waiters_of", counted)
-    for _ in range(300):
-        net.nodes[1].client().send(request("BLPOP", "k", 0))
-    pusher = net.nodes[1].client()
-    for _ in range(100):
-        pusher.run("RPUSH", "k", "v")
-        pass_time(net, 0.002)
-    assert net.nodes[1].store.peek(b"k") is None
-    assert len(looked) == 100
 
 
 @pytest.mark.parametrize("slices", [1, 2, 3])

@@ -215,6 +215,20 @@ cdef int move_transaction_to_python(Engine engine) except -1:
     return 0
 
 
+cdef bint names_awaited_key(Engine engine, Transaction queue) except -1:
+    """Return whether an argument of a queued command is a key that a client is blocked on."""
+    cdef int at, index
+    cdef Argument* a
+    cdef Argument key
+    for at in range(queue.count):
+        a = &queue.reader.arguments[queue.requests[at].first]
+        for index in range(1, queue.requests[at].count):
+            key.ptr, key.size = queue.data + <size_t>a[index].ptr, a[index].size
+            if has_blocked_client(engine, &key):
+                return True
+    return False
+
+
 cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
     """Run EXEC. Return False, with nothing changed, to fall back to Python."""
     cdef Transaction queue = engine.queue
@@ -224,7 +238,7 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
         slot = transaction_slot(engine, queue)
         if slot < 0 or not engine.owns[slot]:
             return False
-    elif has_claims(engine):
+    elif has_claims(engine) and names_awaited_key(engine, queue):
         return False
     if engine.clustered or not is_runnable(engine, queue):
         return False

@@ -1,5 +1,9 @@
 # The keys of a table that have changed, for plug-ins. `hypercache.store.changed_keys` is the reference implementation.
 
+cdef extern from "Python.h":
+    int PyGC_Disable()
+    int PyGC_Enable()
+
 cdef Py_ssize_t _CHANGED_KEY_BYTES = CHANGED_KEY_BYTES
 
 
@@ -7,7 +11,8 @@ cdef Py_ssize_t _CHANGED_KEY_BYTES = CHANGED_KEY_BYTES
 cdef class ChangedKeys:
     """Records the changed keys that have one of ``prefixes``, which are sorted and do not start with one another."""
 
-    cdef list prefixes
+    cdef readonly list prefixes
+    cdef public dict watched
     # 1 for each byte with which a recorded key can start. Most other keys need no further comparison.
     cdef uint8_t[256] first_bytes
     cdef dict keys
@@ -15,7 +20,7 @@ cdef class ChangedKeys:
 
     def __cinit__(self, list prefixes not None, Py_ssize_t limit):
         cdef bytes prefix
-        self.prefixes, self.limit, self.keys = prefixes, limit, {}
+        self.prefixes, self.limit, self.keys, self.watched = prefixes, limit, {}, {}
         for prefix in prefixes:
             if prefix:
                 self.first_bytes[<uint8_t>PyBytes_AS_STRING(prefix)[0]] = 1
@@ -29,8 +34,21 @@ cdef class ChangedKeys:
 
     cdef inline void lose(self) noexcept:
         self.keys = None
+        if self.watched:
+            self.call_back_all()
+
+    cdef void call_back_all(self) noexcept:
+        for callback in self.watched.values():
+            call_within_table(callback)
+
+    cdef void call_back(self, const char* key, size_t size) noexcept:
+        callback = self.watched.get(PyBytes_FromStringAndSize(key, size))
+        if callback is not None:
+            call_within_table(callback)
 
     cdef inline void add(self, const char* key, size_t size) noexcept:
+        if self.watched:
+            self.call_back(key, size)
         if not size or self.first_bytes[<uint8_t>key[0]]:
             self.add_if_matching(key, size)
 
@@ -63,6 +81,16 @@ cdef class ChangedKeys:
             self.size += size + _CHANGED_KEY_BYTES
             if self.size > self.limit:
                 self.lose()
+
+
+cdef void call_within_table(object callback) noexcept:
+    """Call Python in the middle of a change. The garbage collector must not run, because it could free a snapshot of the table."""
+    cdef bint was_enabled = PyGC_Disable()
+    try:
+        callback()
+    finally:
+        if was_enabled:
+            PyGC_Enable()
 
 
 cdef inline void note_change(Table table, Record* record) noexcept:

@@ -1,23 +1,25 @@
 """Blocking commands: clients that wait for data in a key.
 
 Such a command returns nil if there is no data yet. The node that the client is connected to retries it when one of its keys has a
-value of the awaited type. Waiters are tried in FIFO order, until one gets nothing. Data is therefore never popped for a
-disconnected client, whichever node owns the key. For a remote key, this node requests one notification from the owner for all of
-its waiters (`hypercache.resp.execution.remote_blocking`).
+value of the awaited type. Waiters that compete for the same data are tried in FIFO order, until one gets nothing
+(`hypercache.resp.execution.wait_queue`). Data is therefore never popped for a disconnected client, whichever node owns the key. For
+a remote key, this node requests one notification from the owner for all of its waiters
+(`hypercache.resp.execution.remote_blocking`).
 
 Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
 are deferred (`WaitQueues.run_after_waiters`), so that a push followed by a pop does not overtake the client. On an unsharded
 store so are reads, scripts and transactions, and the clients of all nodes are served in the order in which they blocked.
 
 HYPERCACHE.FETCH waits in the same queues for the end of a fill lease, after which its key has a value or can be leased again.
+The commands of plug-ins wait in them for any change of a key (`hypercache.resp.blocking`).
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from contextlib import contextmanager
 from functools import partial
-from itertools import islice
-from operator import attrgetter
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
@@ -32,8 +34,11 @@ from hypercache.resp.execution.remote_blocking import (
     kind_of,
     satisfies,
 )
+from hypercache.resp.execution.wait_queue import Lane, WaitQueue
+from hypercache.resp.execution.waiters import BlockedClient, RemoteWaiter, Waiter
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import ONE, ZERO, error
+from hypercache.resp.table import ANY_CHANGE
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -47,6 +52,9 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
     Place = tuple[StoreLike, bytes]
+    KeyWatcher = Callable[[Any, bytes, Callable[[], None] | None], None]
+
+__all__ = ["BlockedClient", "RemoteWaiter", "WaitQueues", "Waiter"]
 
 _MIN_TIMEOUT_SECONDS: Final = 0.05
 """Minimum timeout. Redis' timer is similarly coarse, and programs rely on seeing the client blocked."""
@@ -55,142 +63,32 @@ _GRACE_SECONDS: Final = 0.05
 """Head start for another node's clients after that node is notified about a stream."""
 
 
-class Waiter:
-    """Base class of the entries in a key's wait queue."""
-
-    __slots__ = ("_done", "kind", "needs_key", "since", "store_keys", "timer", "waiting")
-
-    def __init__(
-        self, waiting: WaitQueues, store_keys: list[Place], kind: str, done: Callable[[bytes], None], *, needs_key: bool
-    ) -> None:
-        self.waiting = waiting
-        self.store_keys = store_keys
-        self.kind = kind
-        self.needs_key = needs_key  # whether it is also served when a key is deleted or changes type
-        self.timer: Any = None  # the timeout call; None to wait forever
-        self.since = 0.0  # the reactor time at which its first client blocked; the order of the queue
-        self._done: Callable[[bytes], None] | None = done
-
-    @property
-    def trying(self) -> bool:
-        """Whether it is being served."""
-        return self in self.waiting.attempts
-
-    @trying.setter
-    def trying(self, trying: bool) -> None:
-        if trying:
-            self.waiting.attempts.add(self)
-        else:
-            self.waiting.attempts.discard(self)
-
-    @property
-    def awaits_deletion(self) -> bool:
-        """Whether a missing key may end the wait."""
-        return self.needs_key or self.kind == FILL
-
-    @property
-    def over(self) -> bool:
-        """Whether the wait has ended or was cancelled."""
-        return self._done is None
-
-    def end(self, reply: bytes) -> None:
-        """Stop waiting and deliver a reply."""
-        done = self._done
-        self.cancel()
-        if done is not None:
-            done(reply)
-
-    def cancel(self) -> None:
-        """Stop waiting without a reply."""
-        self._done = None
-        if self.timer is not None and self.timer.active():
-            self.timer.cancel()
-        self.timer = None  # one that has fired still refers to this waiter
-        self.trying = False
-        self.waiting.forget(self)
-
-
-class BlockedClient(Waiter):
-    """A blocked local client."""
-
-    __slots__ = ("_pending_reply", "empty_replies", "entry", "missed", "request", "session", "shared", "timeout_reply")
-
-    def __init__(
-        self,
-        waiting: WaitQueues,
-        session: Session,
-        entry: Command,
-        request: list[bytes],
-        otherwise: bytes,
-        done: Callable[[bytes], None],
-    ) -> None:
-        blocks = entry.blocks
-        assert blocks is not None, "only blocking commands wait"
-        store_keys = [(session.store, key) for key in dict.fromkeys(request[i] for i in key_positions(entry, request))]
-        super().__init__(waiting, store_keys, blocks.kind, done, needs_key=blocks.needs_key)
-        self.session = session
-        self.entry = entry
-        self.request = request
-        self.timeout_reply = otherwise  # the reply on timeout
-        self.missed: dict[Place, str] = {}  # keys that became ready during the current attempt, with their types
-        self.empty_replies = blocks.empty_replies
-        self.shared = blocks.shared  # whether its command leaves the data for other waiters
-        # The reply to send if the current attempt finds nothing, once the wait is due to end.
-        self._pending_reply = b""
-
-    def end(self, reply: bytes) -> None:
-        """Stop waiting and deliver a reply. During an attempt this is postponed, because popped data would be lost."""
-        if self.trying:
-            self._pending_reply = reply
-        else:
-            super().end(reply)
-
-    def tried(self, reply: bytes) -> None:
-        """Handle the reply to an attempt."""
-        self.trying = False
-        if reply not in self.empty_replies:
-            self.end(reply)
-        elif self._pending_reply:
-            self.end(self._pending_reply)
-
-    def cancel(self) -> None:
-        """Stop waiting, because the client has its reply or has disconnected."""
-        if self.session.blocked is self:
-            self.session.blocked = None
-            self.waiting.blocked -= 1
-        super().cancel()
-
-
-class RemoteWaiter(Waiter):
-    """The blocked clients of another node. It is `trying` from the notification until that node renews or releases the key."""
-
-    __slots__ = ("origin_link",)
-
-    def __init__(self, waiting: WaitQueues, requester: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
-        super().__init__(waiting, [store_key], kind, done, needs_key=kind == NON_CONSUMING_TYPE)
-        self.origin_link = requester  # the link to that node
-
-
 class WaitQueues:
-    """The wait queues of a node."""
+    """The wait queues of a node.
 
-    def __init__(self, server: ServerContext, clock: IReactorTime) -> None:
-        self.blocked = 0
+    ``watch_key`` makes a store report every change of a key (`hypercache.store.changed_keys.watch_key`). Without it, the commands
+    of plug-ins see only the changes that concern built-in ones.
+    """
+
+    def __init__(self, server: ServerContext, clock: IReactorTime, watch_key: KeyWatcher | None = None) -> None:
+        self.blocked = 0  # the number of blocked clients
+        self.timed = 0  # the number of those that have a timeout
         self.attempts: set[Waiter] = set()  # the waiters that are being served
+        self.arrivals = count()  # numbers the waiters
         self._server = server
         self._clock = clock
-        # FIFO queue of waiters per key.
-        self._queues: dict[Place, dict[Waiter, None]] = {}
+        self._watch_key: KeyWatcher = watch_key or (lambda *_: None)
+        self._queues: dict[Place, WaitQueue] = {}
         self.awaited_keys = self._queues.keys()  # the keys that have waiters, each with its store
         # Per key, the number of waiters that must be notified of its deletion.
         self._deletion_waiters: dict[Place, int] = {}
-        # Keys that may have data and are not yet served. For a remote key, the value is the reported type.
-        self._ready: OrderedDict[Place, str] = OrderedDict()
+        # The keys whose queues may have a lane to serve.
+        self._ready: OrderedDict[Place, None] = OrderedDict()
+        self._change_count = 0  # the clock of `WaitQueue.changed_at`
+        self._is_muted = False
         self._subscriptions = RemoteSubscriptions(server, clock, self.changed, self._waited_seconds)
-        # Remote waiters by link, store name, key and type.
-        self._watched: dict[tuple[object, str, bytes, str], RemoteWaiter] = {}
-        # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer.
-        self._deferred: dict[Place, dict[Callable[[], None], Any]] = {}
+        # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer and the link it came from.
+        self._deferred: dict[Place, OrderedDict[Callable[[], None], tuple[Any, object]]] = {}
         self._has_workers = False  # whether any client has sent a blocking command
         self._stopped = False
         self._serving = False
@@ -204,20 +102,14 @@ class WaitQueues:
         """The number of keys with waiters, and of those whose deletion ends a wait."""
         return len(self._queues), len(self._deletion_waiters)
 
-    @property
-    def timed(self) -> int:
-        """Number of blocked clients with a timeout."""
-        clients = {waiter for queue in self._queues.values() for waiter in queue if isinstance(waiter, BlockedClient)}
-        return sum(client.timer is not None for client in clients)
-
     # Waiters
 
     def stop(self) -> bool:
         """Close the plain clients that block, now or later, so that they get no more jobs. Return whether any may have got one."""
         self._stopped = True
-        for waiter in {waiter for queue in self._queues.values() for waiter in queue}:
-            if isinstance(waiter, BlockedClient) and not waiter.session.clustered:
-                waiter.end(error(NO_PRIMARY))
+        for client in {client for queue in self._queues.values() for client in queue.all_clients()}:
+            if not client.session.clustered:
+                client.end(error(NO_PRIMARY))
         return self._has_workers
 
     def run(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
@@ -245,6 +137,8 @@ class WaitQueues:
     def _run(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         blocks = entry.blocks
         assert blocks is not None, "only such commands come here"
+        # The first attempts of clients may end in another order than they began.
+        started_at, order = self._change_count, (self._clock.seconds(), next(self.arrivals))
 
         def on_reply(reply: bytes) -> None:
             seconds = blocks.seconds(request) if reply in blocks.empty_replies and not session.closing else None
@@ -254,15 +148,33 @@ class WaitQueues:
             session.blocked = client = BlockedClient(self, session, entry, request, reply, done)
             if seconds:
                 client.timer = self._clock.callLater(max(seconds, _MIN_TIMEOUT_SECONDS), client.end, reply)
+                self.timed += 1
             self.blocked += 1
-            client.since = self._clock.seconds()
-            self._add(client)
-            for store_key in client.store_keys:
-                # Data may have arrived since the first attempt.
-                if self._is_local(store_key) and satisfies(kind_of(*store_key), client.kind):
-                    self.changed(*store_key)
+            client.since, client.number = order
+            self._join(client, started_at)
 
         submit(session, request, on_reply)
+
+    def _join(self, client: BlockedClient, started_at: int) -> None:
+        """Add a client to its queues. ``started_at`` is the count of changes before its first attempt."""
+        ranks = {} if client.blocks.ranks is None else client.blocks.ranks(client.request)
+        for store_key in client.store_keys:
+            queue = self._add(store_key, client, ranks.get(store_key[1], 0))
+            is_first = len(queue.clients[client.kind]) == 1
+            if is_first:
+                # Nobody has followed the key for it.
+                self._note_change(queue)
+            # Data may have arrived since the first attempt. A remote key's primary reports a type whenever it is asked, but a
+            # change only once, and a stream only to a new subscription.
+            is_local = self._is_local(store_key)
+            is_unreported = is_local or client.kind == ANY_CHANGE or (client.kind == NON_CONSUMING_TYPE and not is_first)
+            lane = queue.lane_of(client)
+            if queue.changed_at > started_at and is_unreported and (not is_local or self._may_serve(store_key, lane)):
+                queue.wake(lane)
+            if queue.has_due_lanes:
+                self._schedule(store_key)
+            else:
+                self._subscribe(store_key, queue)
 
     def watch(
         self, requester: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False, waited: float | None = None
@@ -272,56 +184,90 @@ class WaitQueues:
         ``notified`` means that the value already exists and the caller notifies the node. ``waited`` is for how many seconds
         that node's first client has been blocked; without it, the node goes to the end of the queue.
         """
-        name = requester, store.name, key, kind
-        self.release(requester, store, key)
-        watcher = self._watched.get(name)
-        if watcher is None:
-
-            def end(reply: bytes) -> None:
-                del self._watched[name]
-                if reply != ZERO:
-                    self._server.channels.remote.notify_node(requester, store.name, key, kind, kind_of(store, key))
-                elif kind_of(store, key) != NOTHING:
-                    self.changed(store, key)
-
-            watcher = self._watched[name] = RemoteWaiter(self, requester, (store, key), kind, end)
-            watcher.timer = self._clock.callLater(SUBSCRIPTION_SECONDS, watcher.end, ZERO)
+        store_key = store, key
+        if kind != ANY_CHANGE:
+            self.release(requester, store, key)
+        queue = self._queues.get(store_key)
+        watcher = None if queue is None else queue.watchers.get((requester, kind))
+        is_new = watcher is None
+        if queue is None or watcher is None:
+            watcher = RemoteWaiter(self, requester, store_key, kind, partial(self._watch_ended, requester, store_key, kind))
             watcher.since = self._clock.seconds()
-            self._add(watcher)
+            queue = self._add(store_key, watcher, 0)
         if waited is not None:
             watcher.since = self._clock.seconds() - waited
-            self._queues[store, key] = dict.fromkeys(sorted(self._queues[store, key], key=attrgetter("since")))
-        watcher.trying = notified
-        watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else SUBSCRIPTION_SECONDS)
+        self._set_turn(watcher, notified)
+        if is_new and kind == ANY_CHANGE:
+            # The key may have changed since that node's last attempt.
+            queue.wake(queue.lane_of(watcher))
+        queue.offer(queue.lane_of(watcher))
+        if queue.has_due_lanes or queue.has_changed:
+            self._schedule(store_key)
+        self._resume_soon(store_key)
+
+    def renew(self, requester: Any, store: StoreLike, key: bytes) -> bool:
+        """Extend another node's subscription to a stream. Return False if it has none, because it has been notified."""
+        queue = self._queues.get((store, key))
+        watcher = None if queue is None else queue.watchers.get((requester, NON_CONSUMING_TYPE))
+        if watcher is not None:
+            self._set_turn(watcher, False)
+        return watcher is not None
+
+    def _set_turn(self, watcher: RemoteWaiter, has_turn: bool) -> None:
+        """Start or end the priority of another node's clients, and restart the timer of its subscription."""
+        watcher.trying = has_turn
+        if watcher.timer is not None:
+            # To bring a timer forward with `reset`, the reactor searches all timers.
+            watcher.timer.cancel()
+        watcher.timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS if has_turn else SUBSCRIPTION_SECONDS, watcher.end, ZERO)
+
+    def _watch_ended(self, requester: Any, store_key: Place, kind: str, reply: bytes) -> None:
+        store, key = store_key
+        if reply != ZERO:
+            self._server.channels.remote.notify_node(requester, store.name, key, kind, kind_of(store, key))
+        elif kind not in (ANY_CHANGE, NON_CONSUMING_TYPE) and kind_of(store, key) != NOTHING:
+            self.changed(store, key)
 
     def release(self, requester: Any, store: StoreLike, key: bytes) -> None:
         """End the priority of another node's clients on a key."""
-        for watcher in self._being_served((store, key)):
-            if isinstance(watcher, RemoteWaiter) and watcher.origin_link is requester:
+        queue = self._queues.get((store, key))
+        for watcher in [] if queue is None else list(queue.watchers.values()):
+            if watcher.trying and watcher.origin_link is requester:
                 watcher.end(ZERO)
 
-    def _add(self, waiter: Waiter) -> None:
-        for store_key in waiter.store_keys:
-            self._queues.setdefault(store_key, {})[waiter] = None
-            if waiter.awaits_deletion:
-                self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
-            store_key[0].awaited = self
-            if isinstance(waiter, BlockedClient) and self._concerns_others(store_key, waiter.kind):
-                self._subscriptions.subscribe(*store_key, waiter.kind)
+    def _add(self, store_key: Place, waiter: Waiter, rank: Any) -> WaitQueue:
+        store, key = store_key
+        queue = self._queues.get(store_key)
+        if queue is None:
+            queue = self._queues[store_key] = WaitQueue()
+            store.awaited = self
+        queue.add(waiter, rank)
+        if waiter.awaits_deletion:
+            self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
+        if waiter.kind == ANY_CHANGE:
+            self._watch_key(store, key, partial(self._written, store_key))
         if self._sweep is None:
             self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)
+        return queue
 
     def forget(self, waiter: Waiter) -> None:
         """Remove a waiter from its queues."""
+        if isinstance(waiter, BlockedClient):
+            self._end_attempt(waiter, is_served=True)
         for store_key in waiter.store_keys:
             queue = self._queues.get(store_key)
             if queue is None or waiter not in queue:
                 continue
-            del queue[waiter]
+            queue.remove(waiter)
             self._resume_soon(store_key)
+            if waiter.kind not in queue.clients:
+                self._subscriptions.forget(*store_key, waiter.kind)
+            if waiter.kind == ANY_CHANGE and ANY_CHANGE not in queue.kinds:
+                self._watch_key(*store_key, None)
             if not queue:
                 del self._queues[store_key]
-                self._subscriptions.forget(*store_key, waiter.kind)
+            elif queue.has_due_lanes:
+                self._schedule(store_key)
             if waiter.awaits_deletion:
                 self._deletion_waiters[store_key] -= 1
                 if not self._deletion_waiters[store_key]:
@@ -333,7 +279,7 @@ class WaitQueues:
         """Return True if a command may remove data from a key that has waiters, or on an unsharded store see their data."""
         if not (entry.sees_queues and self._queues) or entry.answers_later:
             return False
-        if not entry.deletes:
+        if not entry.takes_data:
             return self.claimed_key(session, [(entry, request)]) is not None
         return any((session.store, request[i]) in self._queues for i in key_positions(entry, request))
 
@@ -350,18 +296,20 @@ class WaitQueues:
         store_keys = ((store, request[i]) for entry, request in commands for i in key_positions(entry, request))
         return next((each for each in store_keys if each in self._queues and self._is_claimed(each)), None)
 
-    def defer(self, claimed: Place, resume: Callable[[], None]) -> None:
-        """Call back once a key's waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
+    def defer(self, claimed: Place, resume: Callable[[], None], requester: object = None) -> None:
+        """Call back once a key's waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`.
+
+        ``requester`` is the link of a forwarded blocking command.
+        """
         timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS, self._resume, claimed, resume)
-        self._deferred.setdefault(claimed, {})[resume] = timer
+        self._deferred.setdefault(claimed, OrderedDict())[resume] = timer, requester
 
     def run_after_waiters(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a command that `competes` once the waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
         blocks = entry.blocks is not None
+        requester = session.origin_link if blocks else None
         store_keys = [(session.store, request[i]) for i in key_positions(entry, request)]
-        claimed = next(
-            (store_key for store_key in store_keys if self._is_claimed(store_key, session.origin_link if blocks else None)), None
-        )
+        claimed = next((store_key for store_key in store_keys if self._is_claimed(store_key, requester)), None)
 
         def start() -> None:
             if blocks and not session.forwarded:
@@ -377,21 +325,17 @@ class WaitQueues:
         if claimed is None:
             start()
         else:
-            self.defer(claimed, resume)
+            self.defer(claimed, resume, requester)
 
     def _is_claimed(self, store_key: Place, requester: object = None) -> bool:
-        """Return True if waiters are about to get a key's data, unless they are those of the node ``origin_link``."""
-        if not self._is_local(store_key):
-            return store_key in self._ready or any(waiter.trying for waiter in islice(self._queues.get(store_key, ()), 1))
-        if kind_of(*store_key) == NOTHING:
+        """Return True if waiters are about to get a key's data, unless they are those of the node ``requester``."""
+        queue = self._queues.get(store_key)
+        if queue is None:
             return False
-        served = self._being_served(store_key)
-        if any(isinstance(waiter, RemoteWaiter) and waiter.origin_link is requester for waiter in served):
+        notified = [watcher.origin_link for watcher in queue.watchers.values() if watcher.trying]
+        if not (notified or queue.attempts or store_key in self._ready) or any(link is requester for link in notified):
             return False
-        return bool(served) or store_key in self._ready
-
-    def _being_served(self, store_key: Place) -> list[Waiter]:
-        return [waiter for waiter in self._queues.get(store_key, ()) if waiter.trying]
+        return not self._is_local(store_key) or kind_of(*store_key) != NOTHING or ANY_CHANGE in queue.kinds
 
     def _resume_soon(self, store_key: Place) -> None:
         if store_key in self._deferred:
@@ -401,8 +345,14 @@ class WaitQueues:
         while store_key in self._deferred and not self._is_claimed(store_key):
             self._resume(store_key, next(iter(self._deferred[store_key])))
 
+    def _resume_from(self, store_key: Place, requester: object) -> None:
+        """Run the deferred blocking commands of a node whose turn has come: it may be waiting for their replies."""
+        for resume in [each for each, (_, link) in self._deferred.get(store_key, {}).items() if link is requester]:
+            if resume in self._deferred.get(store_key, ()):
+                self._resume(store_key, resume)
+
     def _resume(self, store_key: Place, resume: Callable[[], None]) -> None:
-        timer = self._deferred[store_key].pop(resume)
+        timer, _ = self._deferred[store_key].pop(resume)
         if not self._deferred[store_key]:
             del self._deferred[store_key]
         if timer.active():
@@ -417,9 +367,41 @@ class WaitQueues:
 
     def changed(self, store: StoreLike, key: bytes, kind: str = "") -> None:
         """Mark a key as ready after a write or deletion. ``kind`` is its type if the key is remote."""
-        if (store, key) not in self._queues:
+        store_key = store, key
+        queue = self._queues.get(store_key)
+        if queue is None:
             return
-        self._ready[store, key] = kind
+        if kind and not self._is_local(store_key):
+            self._note_change(queue)
+            queue.wake_all(kind)
+            self._schedule(store_key)
+        elif not self._is_muted:
+            self._written(store_key)
+        elif queue.has_due_lanes:
+            # Another node's reader has had its head start.
+            self._schedule(store_key)
+
+    @contextmanager
+    def muted(self) -> Iterator[None]:
+        """Return a context for writes that cannot end the wait of a built-in command, such as XACK."""
+        self._is_muted = True
+        try:
+            yield
+        finally:
+            self._is_muted = False
+
+    def _written(self, store_key: Place) -> None:
+        """Handle a change of this node's copy of a key. The table may be in the middle of it, and must not be read."""
+        queue = self._queues[store_key]
+        queue.has_changed = True
+        self._note_change(queue)
+        self._schedule(store_key)
+
+    def _note_change(self, queue: WaitQueue) -> None:
+        queue.changed_at = self._change_count = self._change_count + 1
+
+    def _schedule(self, store_key: Place) -> None:
+        self._ready[store_key] = None
         if self._serve_call is None and not self._serving:
             self._serve_call = self._clock.callLater(0, self.serve)
 
@@ -431,6 +413,7 @@ class WaitQueues:
 
     def moved(self) -> None:
         """Recheck all awaited keys after slot ownership has changed."""
+        self._subscriptions.moved()
         if self._sweep is not None:
             self._sweep.cancel()
             self._sweep = self._clock.callLater(0, self._start_sweep)
@@ -454,94 +437,134 @@ class WaitQueues:
         self._serving = True
         try:
             while self._ready:
-                store_key, kind = self._ready.popitem(last=False)
-                self._try_next(store_key, kind)
+                store_key = next(iter(self._ready))
+                try:
+                    while self._take_turn(store_key):
+                        pass
+                finally:
+                    del self._ready[store_key]
                 self._resume_soon(store_key)
         finally:
             self._serving = False
 
-    def _try_next(self, store_key: Place, kind: str) -> None:
-        """Retry the first waiter that awaits the key's type. The next one is tried after it succeeds."""
-        local = self._is_local(store_key)
-        kind = kind_of(*store_key) if local else kind
-        if not kind:
-            # The key has moved to another node.
-            self._subscribe(store_key)
-            return
-        if kind == NOTHING and store_key not in self._deletion_waiters:
-            # The key was drained. Skip the queue, which may have thousands of waiters.
-            self._subscribe(store_key)
-            return
-        # With a guard, a waiter's command has run though its reply is still held: the next waiter need not wait for that.
-        runs_now = local and store_key[0].guard is not None and store_key[0].source is None
-        for waiter in self._waiters_of(store_key):
-            if local and waiter.kind == FILL:
-                # The previous waiter may have taken the lease.
-                kind = kind_of(*store_key)
-            if not satisfies(kind, waiter.kind) and not waiter.needs_key:
-                continue
-            if isinstance(waiter, RemoteWaiter):
-                if not satisfies(kind, waiter.kind):
-                    waiter.end(ONE)
-                elif local:
-                    self._notify(waiter, store_key)
-                    # Notify all Raft members at once. If they took turns, each would wait for the other.
-                    if store_key[0].log is None and waiter.kind != FILL:
-                        return
-            elif isinstance(waiter, BlockedClient):
-                if waiter.trying:
-                    # Recheck afterwards: the attempt may be for another key, or may have started too early.
-                    waiter.missed[store_key] = kind
-                elif waiter.over or waiter.session.is_disconnected():
-                    # The connection is about to close, so popped data would be lost.
-                    waiter.cancel()
-                    continue
-                else:
-                    waiter.trying = True
-                    if waiter.session.tracking is not None:
-                        # The invalidations of earlier writes precede the reply.
-                        self._server.trackers.settle()
-                    submit(waiter.session, waiter.request, partial(self._tried, store_key, waiter))
-                if not (waiter.shared or (runs_now and waiter.trying and kind_of(*store_key) == kind)):
-                    return
-        self._subscribe(store_key)
-
-    def _notify(self, waiter: RemoteWaiter, store_key: Place) -> None:
-        """Notify another node's clients. The next waiter is served when that node responds or times out."""
-        if waiter.kind == FILL:
-            waiter.end(ONE)
-        elif waiter.kind == NON_CONSUMING_TYPE:
-            # Readers leave a stream's entries for others.
-            waiter.end(ONE)
-            self._clock.callLater(_GRACE_SECONDS, self.changed, *store_key)
-        elif not waiter.trying:
-            waiter.trying = True
-            waiter.timer.reset(BLOCKED_PRIORITY_SECONDS)
-            self._server.channels.remote.notify_node(waiter.origin_link, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
-
-    def _waiters_of(self, store_key: Place) -> Iterator[Waiter]:
-        """Yield a key's waiters in FIFO order. The queue is copied only if more than the first is needed."""
-        first = next(iter(self._queues.get(store_key, ())), None)
-        if first is not None:
-            yield first
-            yield from [waiter for waiter in self._queues.get(store_key, ()) if waiter is not first]
-
-    def _tried(self, store_key: Place, client: BlockedClient, reply: bytes) -> None:
-        client.tried(reply)
-        missed, client.missed = client.missed, {}
-        # On an unsharded store, the primary decides whose client is next.
-        is_ordered = self._subscriptions.is_ordered(store_key[0], client.kind) and not self._is_local(store_key)
-        if client.over and client.kind == FILL:
-            # All waiters were tried at once, and those that still wait renew the subscription.
-            missed.clear()
-        elif reply not in client.empty_replies and not client.shared and not is_ordered:
-            missed[store_key] = client.kind
+    def _take_turn(self, store_key: Place) -> bool:
+        """Give the first due lane of a key its turn. Return False if there is none, or it has to wait."""
+        queue = self._queues.get(store_key)
+        if queue is None:
+            return False
+        store, is_local = store_key[0], self._is_local(store_key)
+        found = kind_of(*store_key) if is_local and (queue.has_changed or queue.has_due_lanes) else ""
+        if is_local and queue.has_changed:
+            queue.has_changed = False
+            queue.wake_all(found)
+        lane = queue.first_due()
+        if lane is None:
+            self._subscribe(store_key, queue)
+            return False
+        first = lane.first
+        # With a guard, a waiter's command has run though its reply is still held: the key shows what is left for the next one.
+        runs_now = is_local and store.guard is not None and store.source is None and first.is_predictable
+        if (lane.serving and not runs_now) or (isinstance(first, RemoteWaiter) and first.trying):
+            queue.pass_over()
+        elif not is_local and isinstance(first, RemoteWaiter):
+            # The change still counts if this node serves the key again.
+            queue.has_changed = True
+            queue.rest(lane)
+        elif is_local and not self._may_serve(store_key, lane, found):
+            lane.streak = 0
+            queue.rest(lane)
+        elif is_local and self._is_reserved(store, queue, first, found):
+            return False
+        elif isinstance(first, RemoteWaiter):
+            queue.rest(lane)
+            return self._notify(first, store_key, found)
         else:
-            self._subscribe(store_key)
-        for each, kind in missed.items():
-            self.changed(*each, kind)
-        for each in client.store_keys:
-            self._resume_soon(each)
+            queue.rest(lane)
+            self._try_lane(store_key, queue, lane, runs_now=runs_now)
+        return True
+
+    def _may_serve(self, store_key: Place, lane: Lane, found: str = "") -> bool:
+        """Return False if this node's copy of a key shows that a lane's first waiter would get nothing."""
+        found = found or kind_of(*store_key)
+        if not lane.matches(found):
+            return False
+        first = lane.first
+        if found == lane.kind and isinstance(first, BlockedClient) and first.blocks.is_ready is not None:
+            return first.blocks.is_ready(store_key[0].peek(store_key[1]), first.group, lane.rank)
+        return True
+
+    def _is_reserved(self, store: StoreLike, queue: WaitQueue, waiter: Waiter, found: str) -> bool:
+        """Return True if earlier waiters of other lanes are about to take a local key's data."""
+        if found in queue.attempts and found != NON_CONSUMING_TYPE and (store.guard is None or store.source is not None):
+            return True
+        # All Raft members are notified at once. If they took turns, each would wait for the other.
+        watchers = queue.watchers.values() if store.log is None else ()
+        return any(each.trying and each.kind in (found, ANY_CHANGE) and each.order < waiter.order for each in watchers)
+
+    def _try_lane(self, store_key: Place, queue: WaitQueue, lane: Lane, *, runs_now: bool) -> None:
+        """Retry the first waiters of a lane.
+
+        If replies take a round trip and the data may serve many waiters, it retries as many as have just been served in a row.
+        So 1,000 waiters take 11 round trips, and the attempts that get nothing never outnumber the others by more than one.
+        """
+        for _ in range(1 if runs_now else max(1, lane.streak)):
+            client = lane.first
+            assert isinstance(client, BlockedClient), "another node has a lane of its own"
+            queue.start_attempt(lane)
+            if client.trying:
+                # Recheck afterwards: the attempt is for another key, and may have started too early.
+                client.missed[store_key] = client.kind
+            elif client.session.is_disconnected():
+                # The connection is about to close, so popped data would be lost.
+                client.missed[store_key] = client.kind
+                client.cancel()
+            else:
+                client.trying = True
+                if client.session.tracking is not None:
+                    # The invalidations of earlier writes precede the reply.
+                    self._server.trackers.settle()
+                submit(client.session, client.request, partial(self._tried, client))
+            if client not in lane.serving or not lane.waiting:
+                return
+            if runs_now:
+                queue.wake(lane)
+            if not client.shared:
+                return
+
+    def _notify(self, watcher: RemoteWaiter, store_key: Place, found: str) -> bool:
+        """Notify another node's clients. Return False if the next waiter has to give them a head start."""
+        if watcher.kind == FILL or not satisfies(found, watcher.kind):
+            watcher.end(ONE)
+        elif watcher.kind == NON_CONSUMING_TYPE:
+            # Readers leave a stream's entries for others. The head start ends when that node reads or subscribes again.
+            watcher.end(ONE)
+            self._clock.callLater(_GRACE_SECONDS, self._schedule, store_key)
+            return False
+        else:
+            self._set_turn(watcher, True)
+            self._server.channels.remote.notify_node(
+                watcher.origin_link, store_key[0].name, store_key[1], watcher.kind, watcher.kind
+            )
+            if watcher.kind == ANY_CHANGE:
+                self._resume_from(store_key, watcher.origin_link)
+        return True
+
+    def _tried(self, client: BlockedClient, reply: bytes) -> None:
+        self._end_attempt(client, is_served=reply not in client.empty_replies)
+        client.tried(reply)
+
+    def _end_attempt(self, client: BlockedClient, *, is_served: bool) -> None:
+        """Let the lanes go on that have been waiting for the outcome of a client's attempt."""
+        for store_key in client.store_keys:
+            queue = self._queues.get(store_key)
+            if queue is None or client not in queue or client not in (lane := queue.lane_of(client)).serving:
+                continue
+            # On an unsharded store, the primary decides whose client is next.
+            is_ordered = not client.shared and self._subscriptions.is_ordered(store_key[0], client.kind)
+            queue.end_attempt(client, is_served=is_served, continues=not is_ordered or self._is_local(store_key))
+            if client.missed.pop(store_key, None):
+                queue.wake(lane)
+            self._schedule(store_key)
 
     # Key location
 
@@ -558,32 +581,30 @@ class WaitQueues:
         """Return True if other nodes must know of a client that waits here: the key's primary, or all members for a raft store."""
         if store_key[0].log is None:
             return not self._is_local(store_key)
-        return kind != NON_CONSUMING_TYPE and self._server.router is not None
+        return kind not in (NON_CONSUMING_TYPE, ANY_CHANGE) and self._server.router is not None
 
     def _waited_seconds(self, store: StoreLike, key: bytes, kind: str) -> float:
         """Return for how long the first local client that awaits a type in a key has been blocked; 0 if there is none."""
+        queue = self._queues.get((store, key))
+        if queue is None or kind not in queue.clients:
+            return 0.0
         now: float = self._clock.seconds()
-        clients = (each for each in self._queues.get((store, key), ()) if isinstance(each, BlockedClient) and each.kind == kind)
-        return next((now - client.since for client in clients), 0.0)
+        return now - next(iter(queue.clients[kind])).since
 
-    def _kinds(self, store_key: Place) -> set[str]:
-        return {waiter.kind for waiter in self._queues.get(store_key, ())}
-
-    def _subscribe(self, store_key: Place, *, again: bool = False) -> None:
+    def _subscribe(self, store_key: Place, queue: WaitQueue, *, again: bool = False) -> None:
         """Request a notification from a key's primary for local clients. Other nodes request their own."""
-        if store_key[0].log is None and self._is_local(store_key):
-            return
-        for kind in {waiter.kind for waiter in self._queues.get(store_key, ()) if isinstance(waiter, BlockedClient)}:
-            if self._concerns_others(store_key, kind):
+        for kind in queue.clients:
+            # A subscription ends this node's priority, so it waits for the attempts in flight. Stream readers have no priority.
+            if (again or kind == NON_CONSUMING_TYPE or kind not in queue.attempts) and self._concerns_others(store_key, kind):
                 self._subscriptions.subscribe(*store_key, kind, again=again)
 
-    def _end_stranded(self, store_key: Place) -> None:
+    def _end_stranded(self, store: StoreLike, queue: WaitQueue) -> None:
         """End the wait of clients whose store has no primary that this node can reach, so that they try another node."""
         router = self._server.router
-        clients = [waiter for waiter in self._queues.get(store_key, ()) if isinstance(waiter, BlockedClient)]
-        for client in clients:
-            if router is not None and router.lacks_primary(client.session):
-                client.end(error(NO_PRIMARY))
+        if router is not None and router.is_unsharded(store) and not router.primaries(store)[0]:
+            for client in queue.all_clients():
+                if router.lacks_primary(client.session):
+                    client.end(error(NO_PRIMARY))
 
     def _start_sweep(self) -> None:
         """Start a sweep for keys that moved or were deleted unnoticed, and renew remote requests before they expire."""
@@ -593,21 +614,25 @@ class WaitQueues:
     def _sweep_slice(self) -> None:
         batch = list(islice(self._unswept, BLOCKED_SLICE_COUNT))
         for store_key in batch:
-            self._end_stranded(store_key)
-            self._subscribe(store_key, again=True)
-            if not self._is_local(store_key):
-                continue
-            if store_key[0].log is None and [
-                kind for kind in self._kinds(store_key) if self._subscriptions.forget(*store_key, kind)
-            ]:
-                # The key has moved to this node.
-                self.changed(*store_key)
-            elif store_key in self._deletion_waiters and kind_of(*store_key) not in self._kinds(store_key):
-                # Compiled commands overwrite and delete keys without notifying waiters.
-                self.changed(*store_key)
+            if (queue := self._queues.get(store_key)) is not None:
+                self._check(store_key, queue)
         self._sweep = None
         if len(batch) == BLOCKED_SLICE_COUNT:
             # Serve other clients before the next slice.
             self._sweep = self._clock.callLater(BLOCKED_PAUSE_SECONDS, self._sweep_slice)
         elif self._queues:
             self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)
+
+    def _check(self, store_key: Place, queue: WaitQueue) -> None:
+        self._end_stranded(store_key[0], queue)
+        self._subscribe(store_key, queue, again=True)
+        if not self._is_local(store_key):
+            return
+        kinds = queue.kinds
+        was_remote = store_key[0].log is None and [kind for kind in kinds if self._subscriptions.forget(*store_key, kind)]
+        if was_remote or queue.has_changed:
+            # The key has moved to this node.
+            self.changed(*store_key)
+        elif store_key in self._deletion_waiters and kind_of(*store_key) not in kinds:
+            # Compiled commands overwrite and delete keys without notifying waiters.
+            self.changed(*store_key)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.execution.import_source import call_as_importer
 from hypercache.resp.metadata.traits import SKIP_SLOWLOG
-from hypercache.resp.replies import NIL2, NIL3, Pieces, error, null_array
+from hypercache.resp.replies import Pieces, error
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +20,6 @@ OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 INTERNAL_ERROR_LINE: Final = "ERR internal error, see the node's log"
 INTERNAL_ERROR: Final = error(INTERNAL_ERROR_LINE)
 _ERROR: Final = ord("-")
-_NIL_REPLIES: Final = (NIL2, NIL3, null_array(2))
 _FRAMING_MAX_BYTES: Final = 24
 """Upper limit on the RESP overhead of an argument, including its share of the array header."""
 
@@ -69,7 +68,7 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
 def _will_wait(entry: Command, request: list[bytes], reply: bytes | None) -> bool:
     if entry.is_async:
         return reply is None
-    return entry.blocks is not None and reply in _NIL_REPLIES and entry.blocks.seconds(request) is not None
+    return entry.blocks is not None and reply in entry.blocks.empty_replies and entry.blocks.seconds(request) is not None
 
 
 def note_if_large(session: Session, request: list[bytes], reply: bytes | Pieces, took_ns: int = 0) -> None:

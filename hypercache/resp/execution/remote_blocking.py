@@ -5,6 +5,9 @@ polling would not work: 1,000 outstanding requests blocked all other traffic on 
 
 A node that has reported a list or a sorted set defers other clients' pops until the request is renewed or the key is released. Any
 member can pop from a Raft store, so all members get the request.
+
+Plug-in commands wait for `ANY_CHANGE`. The key's value does not show whether they would get anything, so the owner remembers for
+each node whether the key has changed since it was last notified.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from hypercache.resp.placement import in_their_places
 from hypercache.resp.replies import ONE, ZERO, array
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import Session, internal_session
-from hypercache.resp.table import command
+from hypercache.resp.table import ANY_CHANGE, command
 from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
@@ -50,6 +53,12 @@ _NEVER_RESERVED: Final = (NON_CONSUMING_TYPE, FILL)
 _MORE: Final = b":2\r\n"
 """The key has data, and the subscription stays active for more."""
 
+_SAME_STREAM: Final = "same-stream"
+"""Takes the place of the type to renew a subscription to a stream. A new one would make the sender retry its readers."""
+
+_QUEUED: Final = b":3\r\n"
+"""The node will be notified of the next change. Releases that know neither `ANY_CHANGE` nor `_SAME_STREAM` reply with 0."""
+
 SUBSCRIPTION_SECONDS: Final = 2 * BLOCKED_SLICE_SECONDS
 """Lifetime of a subscription on the owning node. It is renewed earlier."""
 
@@ -64,7 +73,7 @@ def kind_of(store: StoreLike, key: bytes) -> str:
 
 def satisfies(found: str, awaited: str) -> bool:
     """Return whether a key whose `kind_of` is ``found`` is ready for the waiters of a kind."""
-    return found != LEASED if awaited == FILL else found == awaited
+    return found != LEASED if awaited == FILL else awaited in (found, ANY_CHANGE)
 
 
 class RemoteSubscriptions:
@@ -89,6 +98,8 @@ class RemoteSubscriptions:
         self._subscribed: dict[tuple[str, bytes, str], StoreLike] = {}
         # Keys that were reported as ready, and that their primary reserves for this node's clients.
         self._reserved: set[tuple[str, bytes, str]] = set()
+        # Subscriptions that were made before slots last moved.
+        self._outdated: set[tuple[str, bytes, str]] = set()
         self._unsent: dict[tuple[StoreLike, str], list[bytes]] = {}
         self._flush_call: Any = None
         server.channels.key_ready.subscribe(self._on_notified)
@@ -96,19 +107,26 @@ class RemoteSubscriptions:
     def subscribe(self, store: StoreLike, key: bytes, kind: str, *, again: bool = False) -> None:
         """Request a notification when a key has a value of a type. ``again`` renews an existing subscription."""
         name = store.name, key, kind
-        if name in self._subscribed and not again:
+        is_renewal = name in self._subscribed
+        if is_renewal and not again:
             return
+        is_same_stream = is_renewal and kind == NON_CONSUMING_TYPE and name not in self._outdated
+        self._outdated.discard(name)
         self._subscribed[name] = store
         self._reserved.discard(name)
-        self._send_soon(store, key, kind)
+        self._send_soon(store, key, _SAME_STREAM if is_same_stream else kind)
+
+    def moved(self) -> None:
+        """Make the next renewals new subscriptions: the keys may have changed at another primary."""
+        self._outdated = set(self._subscribed)
 
     def is_ordered(self, store: StoreLike, kind: str) -> bool:
         """Return whether the primary serves the clients of all nodes in the order in which they blocked, and not node by node."""
         router = self._server.router
-        return kind not in (NOTHING, *_NEVER_RESERVED) and router is not None and router.is_unsharded(store)
+        return kind not in (NOTHING, _SAME_STREAM, *_NEVER_RESERVED) and router is not None and router.is_unsharded(store)
 
     def _request(self, store: StoreLike, kind: str, keys: list[bytes]) -> list[bytes]:
-        if not self.is_ordered(store, kind):
+        if not (kind == ANY_CHANGE or self.is_ordered(store, kind)):
             return [AWAIT.encode(), kind.encode(), *keys]
         pairs = [(key, b"%d" % (self._waited(store, key, kind) * 1e6)) for key in keys]
         return [_ENQUEUE.encode(), kind.encode(), *chain.from_iterable(pairs)]
@@ -142,11 +160,16 @@ class RemoteSubscriptions:
     def _on_reply(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
         if kind == NOTHING:
             return
-        if reply.startswith(b"*"):
+        if kind == _SAME_STREAM:
+            statuses = elements(reply) if reply.startswith(b"*") else [ZERO] * len(keys)
+            for key, status in zip(keys, statuses, strict=True):
+                if status != _QUEUED and (store.name, key, NON_CONSUMING_TYPE) in self._subscribed:
+                    self._send_soon(store, key, NON_CONSUMING_TYPE)
+        elif reply.startswith(b"*"):
             for key, status in zip(keys, elements(reply), strict=True):
                 if status == ONE:
                     self._on_notified(store.name, key, kind, kind)
-                elif status == _MORE:
+                elif status == _MORE or (status == ZERO and kind == ANY_CHANGE):
                     self._on_ready(store, key, kind)
         else:
             # The next sweep subscribes again.
@@ -159,13 +182,13 @@ class RemoteSubscriptions:
             if kind not in _NEVER_RESERVED:
                 self._reserved.add((name, key, kind))
             self._on_ready(store, key, found)
-        elif (
-            kind not in _NEVER_RESERVED
-            and (name, key, kind) not in self._reserved
-            and (store := self._server.keyspace.named(name)) is not None
-        ):
-            # The blocked clients are gone, so release the key.
-            self._send_soon(store, key, NOTHING)
+        elif kind not in _NEVER_RESERVED and (store := self._server.keyspace.named(name)) is not None:
+            if (name, key, kind) not in self._reserved:
+                # The blocked clients are gone, so release the key.
+                self._send_soon(store, key, NOTHING)
+            elif kind == ANY_CHANGE:
+                # A renewal has crossed the previous notification. The primary will not report this change again.
+                self._on_ready(store, key, found)
 
 
 def _for_each(handle: Callable[[bytes], None], replies: list[bytes]) -> None:
@@ -187,10 +210,15 @@ def await_(session: Session, args: list[bytes]) -> bytes:
     """Subscribe to keys: ``type key [key …]``.
 
     The reply per key is 1 if it has a value of the type, 2 if it has one and the subscription stays active, and otherwise 0. The
-    type ``none`` releases the keys, because the sender's clients no longer wait for them.
+    type ``none`` releases the keys, because the sender's clients no longer wait for them. For `_SAME_STREAM`, the reply is 3 if
+    the subscription was still active, and otherwise 0.
     """
     kind, store = args[1].decode(errors="replace"), session.store
     waiting = None if session.origin_link is None else session.server.waiting
+    if kind == _SAME_STREAM:
+        return array(
+            [_QUEUED if waiting is not None and waiting.renew(session.origin_link, store, key) else ZERO for key in args[2:]]
+        )
     replies = []
     for key in args[2:]:
         has_data = satisfies(kind_of(store, key), kind)
@@ -215,7 +243,7 @@ def await_(session: Session, args: list[bytes]) -> bytes:
 def enqueue(session: Session, args: list[bytes]) -> bytes:
     """Subscribe to keys: ``type key microseconds [key microseconds …]``, with the time that each key's first client has waited.
 
-    The reply per key is 0. The node is notified when its turn comes, which may be at once.
+    The reply per key is 0, or 3 for `ANY_CHANGE`. The node is notified when its turn comes, which may be at once.
     """
     kind, store, waiting = args[1].decode(errors="replace"), session.store, session.server.waiting
     pairs = [(key, parse_int(waited)) for key, waited in zip(args[2::2], args[3::2], strict=False)]
@@ -226,4 +254,4 @@ def enqueue(session: Session, args: list[bytes]) -> bytes:
         waiting.watch(session.origin_link, store, key, kind, waited=max(waited, 0) / 1e6)
         if kind_of(store, key) == kind:
             waiting.changed(store, key)
-    return array([ZERO] * len(pairs))
+    return array([_QUEUED if kind == ANY_CHANGE else ZERO] * len(pairs))

@@ -33,6 +33,7 @@ from hypercache.roles.process.tuning import log_script_message, log_shutdown_tim
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
+from hypercache.store.changed_keys import watch_key
 from hypercache.values.encoding_limits import Packing
 from hypercache.values.rdb_modules import Converters
 from hypercache.version import __version__
@@ -93,6 +94,7 @@ def make_server(
         steps=StepScheduler(reactor, context.timer, wall=context.wall, after_commands=clients.after_feed),
         fill_leases=FillLeaseIssuer(reactor, context.rng),
         output_max=lambda: clients.limits.output_max,
+        watch_key=watch_key,
         sections={
             "cpu": cpu_info,
             "server": process.server,

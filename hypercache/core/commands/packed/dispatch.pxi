@@ -79,8 +79,9 @@ cdef inline bint has_claims(Engine engine) except -1:
 cdef inline bint competes_with_waiters(Engine engine, Request* request) except -1:
     """Return True if the command may remove or see data that a blocked client waits for. Python orders it after those clients."""
     cdef int i
-    if engine.core.deletes[request.op]:
-        if engine.store.awaited is None:
+    if engine.core.deletes[request.op] or (engine.core.blocks[request.op] and engine.core.sees_queues[request.op]):
+        awaited = engine.store.awaited
+        if awaited is None or not awaited.awaited_keys:
             return False
     elif not (engine.core.sees_queues[request.op] and has_claims(engine)):
         return False

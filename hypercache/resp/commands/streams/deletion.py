@@ -8,8 +8,9 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.entries import POLICY_SYNTAX, REFERENCE_POLICIES, stream_command
 from hypercache.resp.commands.streams.ids import parse_id
+from hypercache.resp.commands.streams.writes import changed_quietly
 from hypercache.resp.replies import array, integer
-from hypercache.resp.typed import changed, own
+from hypercache.resp.typed import own
 from hypercache.values.streams import Stream
 
 if TYPE_CHECKING:
@@ -72,7 +73,7 @@ def xdelex(session: Session, args: list[bytes]) -> bytes:
             dropped |= value.drop_references(entry)
         replies.append(_DELETED if value.delete(entry) else _NOT_FOUND)
     if dropped or _DELETED in replies:
-        changed(session, args[1], value, "t", "xdel" if _DELETED in replies else "", args)
+        changed_quietly(session, args[1], value, "xdel" if _DELETED in replies else "", args)
     return array(replies)
 
 
@@ -106,5 +107,5 @@ def xackdel(session: Session, args: list[bytes]) -> bytes:
             value.delete(entry)
             replies.append(_DELETED)
     if replies.count(_NOT_FOUND) < len(replies):
-        changed(session, args[1], value, "t", "xdel" if len(value) < length else "", args)
+        changed_quietly(session, args[1], value, "xdel" if len(value) < length else "", args)
     return array(replies)

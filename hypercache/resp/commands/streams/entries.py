@@ -10,6 +10,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.ids import entries_reply, id_text, parse_id, parse_range
+from hypercache.resp.commands.streams.writes import changed_quietly
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, null_array
 from hypercache.resp.table import command
@@ -214,7 +215,7 @@ def xtrim(session: Session, args: list[bytes]) -> bytes:
         return ZERO
     length = len(value)
     if trimmed := trim.apply(session, value):
-        changed(session, args[1], value, "t", "xtrim", [b"xtrim", args[1], *trimmed])
+        changed_quietly(session, args[1], value, "xtrim", [b"xtrim", args[1], *trimmed])
     return integer(length - len(value))
 
 
@@ -234,7 +235,7 @@ def xdel(session: Session, args: list[bytes]) -> bytes:
         return ZERO
     deleted = sum([value.delete(entry) for entry in [parse_id(each) for each in args[2:]]])
     if deleted:
-        changed(session, args[1], value, "t", "xdel", args)
+        changed_quietly(session, args[1], value, "xdel", args)
     return integer(deleted)
 
 
@@ -322,5 +323,5 @@ def xsetid(session: Session, args: list[bytes]) -> bytes:
         value.added = added
     if deleted_id != FIRST_ID:
         value.deleted_id = deleted_id
-    changed(session, args[1], value, "t", "xsetid", args)
+    changed_quietly(session, args[1], value, "xsetid", args)
     return OK

@@ -8,6 +8,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.entries import stream_command
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entry_reply, id_text, parse_bound, parse_first, parse_id, parse_range
+from hypercache.resp.commands.streams.writes import changed_quietly
 from hypercache.resp.execution.run_at import read_time, with_fixed_time
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, nil, null_array
 from hypercache.resp.reply_limit import check_repeats
@@ -41,7 +42,7 @@ def note_empty_attempt(session: Session, key: bytes, value: Stream, group_name: 
     elif not session.server.uses_legacy_rules:
         group.consumer(name, session.store.now_ms)
         delta = with_fixed_time(session, [b"xgroup", b"createconsumer", key, group_name, name])
-        changed(session, key, value, "t", NEW_CONSUMER, delta)
+        changed_quietly(session, key, value, NEW_CONSUMER, delta)
 
 
 # XGROUP
@@ -110,7 +111,7 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     if args[3] in value.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
     value.create_group(args[3], last_id, read)
-    changed(session, args[2], value, "t", "xgroup-create", args)
+    changed_quietly(session, args[2], value, "xgroup-create", args)
     return OK
 
 
@@ -149,7 +150,7 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     if args[4] in group.consumers:
         return ZERO
     group.consumer(args[4], session.store.now_ms)
-    changed(session, args[2], value, "t", NEW_CONSUMER, with_fixed_time(session, args))
+    changed_quietly(session, args[2], value, NEW_CONSUMER, with_fixed_time(session, args))
     return ONE
 
 
@@ -165,7 +166,7 @@ def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
     value, group = _group_of(session, args[2], args[3])
     pending = group.drop(args[4])
     if pending is not None:
-        changed(session, args[2], value, "t", "xgroup-delconsumer", args)
+        changed_quietly(session, args[2], value, "xgroup-delconsumer", args)
     return integer(pending or 0)
 
 
@@ -210,11 +211,11 @@ def xack(session: Session, args: list[bytes]) -> bytes:
     """Acknowledge entries and reply with the number that were pending."""
     value = own(session, args[1], Stream)
     group = None if value is None else value.groups.get(args[2])
-    if group is None:
+    if value is None or group is None:
         return ZERO
     acked = sum([group.settle(entry) for entry in [parse_id(each) for each in args[3:]]])
     if acked:
-        changed(session, args[1], value, "", "", args)
+        changed_quietly(session, args[1], value, "", args)
     return integer(acked)
 
 
@@ -366,7 +367,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
         found.append(bulk(id_text(entry)) if claim.just_ids else entry_reply((entry, fields)))
         touched = True
     if touched:
-        changed(session, args[1], value, "t", event if found else "", with_fixed_time(session, args))
+        changed_quietly(session, args[1], value, event if found else "", with_fixed_time(session, args))
     if not found:
         note_empty_attempt(session, args[1], value, args[2], args[3])
     return array(found)
@@ -419,7 +420,7 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
             group.deliver(entry, args[3], Pending(args[3], now_ms, pending.count + (not just_ids)))
             found.append(bulk(id_text(entry)) if just_ids else entry_reply((entry, fields)))
     if found or deleted:
-        changed(session, args[1], value, "t", event if found else "", with_fixed_time(session, args))
+        changed_quietly(session, args[1], value, event if found else "", with_fixed_time(session, args))
     if not found:
         note_empty_attempt(session, args[1], value, args[2], args[3])
     return array([bulk(id_text(cursor)), array(found), array(deleted)])

@@ -12,12 +12,13 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.groups import note_empty_attempt
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entries_reply, entry_reply, id_text, parse_id
+from hypercache.resp.commands.streams.writes import changed_quietly
 from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.replies import array, bulk, bulks, mapping, null_array
 from hypercache.resp.reply_limit import Repeats, check_repeats
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Blocks, command
-from hypercache.resp.typed import changed, look_up, own
+from hypercache.resp.typed import look_up, own
 from hypercache.values.members import cost_of
 from hypercache.values.streams import UNKNOWN, Group, Id, Pending, Stream, id_after
 from hypercache.values.streams import ZERO as FIRST_ID
@@ -128,6 +129,19 @@ def _resolve_last_ids(request: list[bytes]) -> tuple[list[bytes], Callable[[byte
     return [_LAST_IDS.encode(), *(key for key, _ in pairs)], settle
 
 
+def _ids_by_key(request: Sequence[bytes]) -> dict[bytes, Id]:
+    """Return the ID after which a blocked request reads each stream."""
+    ids: dict[bytes, Id] = {}
+    for key, given in _pairs(request, _parse(request)):
+        after = FIRST_ID if given == b"+" else parse_id(given)
+        ids[key] = min(after, ids.get(key, after))
+    return ids
+
+
+def _has_entry_after(value: Stream, _: None, after: Id) -> bool:
+    return value.top_id > after
+
+
 def _feature_of_xread(request: Sequence[bytes]) -> str:
     keys = _keys_of(request)
     return "NEWER_COMMANDS" if keys and b"+" in request[keys[-1] + 1 :] else ""
@@ -149,7 +163,15 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
     "readonly blocking",
     "Returns messages from multiple streams with IDs greater than the ones requested, or waits for some.",
     find_keys=_keys_of,
-    blocks=Blocks("stream", _seconds_of, shared=True, settle=_resolve_last_ids),
+    blocks=Blocks(
+        "stream",
+        _seconds_of,
+        shared=True,
+        settle=_resolve_last_ids,
+        group=lambda _: None,
+        ranks=_ids_by_key,
+        is_ready=_has_entry_after,
+    ),
     wants=_feature_of_xread,
     syntax="[COUNT:#count] [BLOCK:#milliseconds] STREAMS:streams={&key... id...}",
     key_specs="RO access @STREAMS/1 streams",
@@ -181,6 +203,12 @@ def xread(session: Session, args: list[bytes]) -> bytes:
 # XREADGROUP
 
 
+def _has_undelivered_entry(value: Stream, name: bytes, _: object) -> bool:
+    """Return True if a group has an entry to deliver, or was destroyed, so that its readers get an error."""
+    group = value.groups.get(name)
+    return group is None or value.top_id > group.last_id
+
+
 @_command(
     "xreadgroup",
     -7,
@@ -188,7 +216,14 @@ def xread(session: Session, args: list[bytes]) -> bytes:
     "Returns new or historical messages from a stream for a consumer in a group, or waits for some.",
     find_keys=_keys_of,
     access="RO access",
-    blocks=Blocks("stream", _seconds_of, shared=True, needs_key=True),
+    blocks=Blocks(
+        "stream",
+        _seconds_of,
+        shared=True,
+        needs_key=True,
+        group=lambda request: _parse(request).group,
+        is_ready=_has_undelivered_entry,
+    ),
     syntax=("GROUP:group_consumer={group consumer} [COUNT:#count] [BLOCK:#milliseconds] [NOACK] STREAMS:streams={&key... id...}"),
     key_specs="RO access @STREAMS/4 streams",
     complexity="O(M log N) per stream, for N entries and M returned ones",
@@ -230,7 +265,7 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
         options = [b"noack"] if reading.silent else []
         prefix = [b"xreadgroup", b"group", reading.group, reading.consumer, b"count", b"%d" % reading.count, *options]
         delta = with_fixed_time(session, [*prefix, b"streams", key, b">" if after is None else id_text(after)])
-        changed(session, key, value, "t", event, delta)
+        changed_quietly(session, key, value, event, delta)
     return _reply(session, found)
 
 

@@ -57,7 +57,7 @@ def _block_seconds(request: Sequence[bytes]) -> float | None:
     -3,
     "write fast idempotent",
     "Returns the string value of a key, and a fill lease for the first client that finds it missing or stale.",
-    blocks=Blocks(FILL, _block_seconds, shared=True, optional=True, empty_replies=_LEASED_TO_ANOTHER),
+    blocks=Blocks(FILL, _block_seconds, shared=True, optional=True, empty_replies=_LEASED_TO_ANOTHER, group=lambda _: FILL),
     syntax="&key #lease-milliseconds [STALE:#stale-milliseconds] [BLOCK:#block-milliseconds]",
     tips="nondeterministic_output",
 )

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _KEY: Final = (1, 1, 1)
 _WRITE: Final = "write denyoom fast"
 _NOT_POSITIVE: Final = "value is out of range, must be positive"
-_TIMEOUT_MAX_SECONDS: Final = 10.0**9
+TIMEOUT_MAX_SECONDS: Final = 10.0**9
 """Longer timeouts are clamped to this, about 30 years."""
 
 
@@ -40,10 +40,10 @@ def parse_timeout(argument: bytes) -> float:
     if mantissa < 0:
         raise CommandError("ERR timeout is negative")
     milliseconds = mantissa * 1000 << exponent if exponent >= 0 else -(-mantissa * 1000 >> -exponent)
-    return min(milliseconds / 1000, _TIMEOUT_MAX_SECONDS)
+    return min(milliseconds / 1000, TIMEOUT_MAX_SECONDS)
 
 
-def waits(kind: str, index: int) -> Blocks:
+def waits(kind: str, index: int, key_count: int | None = None) -> Blocks:
     """Return the `Blocks` declaration for a command whose timeout is at the given argument index."""
 
     def seconds(request: Sequence[bytes]) -> float | None:
@@ -52,7 +52,7 @@ def waits(kind: str, index: int) -> Blocks:
         except CommandError:
             return None
 
-    return Blocks(kind, seconds)
+    return Blocks(kind, seconds, key_count=key_count)
 
 
 def counted_keys(index: int) -> Callable[[Sequence[bytes]], Sequence[int]]:
@@ -433,7 +433,7 @@ def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     "write denyoom blocking",
     "Pops an element from a list, pushes it to another list and returns it.",
     "6.2.0",
-    waits("list", 5),
+    waits("list", 5, key_count=1),
     syntax="&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) %timeout",
     complexity="O(1)",
 )
@@ -450,7 +450,7 @@ def blmove(session: Session, args: list[bytes]) -> bytes:
     "write denyoom blocking",
     "Pops an element from a list, pushes it to another list and returns it.",
     "2.2.0",
-    waits("list", 3),
+    waits("list", 3, key_count=1),
     syntax="&source &destination %timeout",
     complexity="O(1)",
 )
