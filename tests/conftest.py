@@ -37,6 +37,7 @@ settings.load_profile("steady")
 
 TESTS = Path(__file__).parent
 CLUSTERS = {
+    "blocking",
     "cluster",
     "harness",
     "proxy",

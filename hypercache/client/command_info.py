@@ -17,6 +17,7 @@ _IDEMPOTENT: Final = frozenset(("set", "setex", "psetex", "mset", "hmset"))
 """Idempotent writes: running them twice gives the same state and the same reply."""
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE", b"IFLEASE"))
 _FLUSHES: Final = frozenset(("flushall", "flushdb", "hypercache.tag|invalidate", "swapdb"))
+_TIMEOUT_IS_LAST: Final = frozenset(("blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin", "wait", "waitaof"))
 _FALLBACK: Final = (
     (b"get", 2, (b"readonly",), 1, 1, 1),
     (b"set", -3, (b"write",), 1, 1, 1),
@@ -88,8 +89,11 @@ class CommandInfo(msgspec.Struct, frozen=True):
             given, unit = options[options.index(b"BLOCK") + 1], 0.001
         elif self.name in {"blmpop", "bzmpop"}:
             given, unit = options[1], 1.0
-        else:
+        elif self.name in _TIMEOUT_IS_LAST:
             given, unit = options[-1], 0.001 if self.name.startswith("wait") else 1.0
+        else:
+            # Only the server knows which argument of a plug-in's command is the timeout.
+            return 0.0
         try:
             return float(given) * unit
         except ValueError:

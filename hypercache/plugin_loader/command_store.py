@@ -24,7 +24,7 @@ from hypercache.values.overlays import Overlay
 from hypercache.values.registry import is_plugin_value
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Sequence
 
     from hypercache.resp.context import ServerContext
 
@@ -124,3 +124,34 @@ class CommandStore(RestrictedStore):
         base = self._store.peek(key)
         type(value).__init__(value, base)
         self._collections[key] = value, base
+
+
+class BlockingCommandStore(CommandStore):
+    """The view for a command that may block. It notes whether the command has written."""
+
+    __slots__ = ("has_written",)
+
+    def __init__(self, store: Any, writable: Container[bytes] | None, refusal: str, server: ServerContext) -> None:
+        super().__init__(store, writable, refusal, server)
+        self.has_written = False
+
+    def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
+        """Like `Store.replace`."""
+        self.has_written = True
+        super().replace(key, value, by)
+
+    def delete(self, key: bytes) -> bool:
+        """Like `Store.delete`."""
+        had_written, existed = self.has_written, super().delete(key)
+        self.has_written = had_written or existed
+        return existed
+
+    def set_deadline(self, key: bytes, deadline: int) -> bool:
+        """Like `Store.set_deadline`."""
+        had_written, exists = self.has_written, super().set_deadline(key, deadline)
+        self.has_written = had_written or exists
+        return exists
+
+    def _writable_key(self, key: bytes) -> bytes:
+        self.has_written = True
+        return super()._writable_key(key)

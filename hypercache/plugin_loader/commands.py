@@ -10,7 +10,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.plugin_loader.async_commands import AsyncCommand
-from hypercache.plugin_loader.command_store import CommandStore
+from hypercache.plugin_loader.command_store import BlockingCommandStore, CommandStore
 from hypercache.plugin_loader.generators import contained_walk, internal_error
 from hypercache.plugin_loader.replies import FAILURES, TYPE_BYTES, ReplyCheck, describe
 from hypercache.plugin_loader.stores import RestrictedStore, level_of
@@ -18,14 +18,14 @@ from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.metadata.traits import NO_MULTI
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import Pieces, error
-from hypercache.resp.table import Shares
+from hypercache.resp.table import ANY_CHANGE, Shares
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Mapping, Sequence
+    from collections.abc import Callable, Container, Hashable, Mapping, Sequence
     from typing import Any
 
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command, Walk
+    from hypercache.resp.table import Blocks, Command, Walk
 
 _FALLBACKS: Final[Mapping[str, object]] = {
     "find_keys": (),
@@ -52,14 +52,33 @@ def checked_command(command: Command) -> Command:
     if command.shares is not None:
         changes["shares"] = partial(_first_shares, command, command.shares)
     if (blocks := command.blocks) is not None:
-        settle = blocks.settle and _falling_back(blocks.settle, None)
-        changes["blocks"] = msgspec.structs.replace(blocks, seconds=_falling_back(blocks.seconds, None), settle=settle)
+        changes["blocks"] = _checked_blocks(blocks)
+        if blocks.kind == ANY_CHANGE:
+            # An invalid timeout is an error even if the command need not wait. Clients learn from the flag that it may.
+            inspectors["blocks"] = partial(_inspect_blocking, blocks)
+            changes["flags"] = command.flags | {"blocking"}
     if command.is_async and command.cluster_wide and "write" in command.flags:
         changes["traits"] = command.traits | {NO_MULTI}
     # The function calls `wants` itself.
     inspectors.pop("wants", None)
     function = (AsyncCommand if command.is_async else _checked)(command, tuple(inspectors.values()))
     return msgspec.structs.replace(command, function=function, subcommands=subcommands, **changes)
+
+
+def _checked_blocks(blocks: Blocks) -> Blocks:
+    settle = blocks.settle and _falling_back(blocks.settle, None)
+    group = blocks.group and _falling_back(partial(_hashable, blocks.group), None)
+    return msgspec.structs.replace(blocks, seconds=_falling_back(blocks.seconds, None), settle=settle, group=group)
+
+
+def _hashable(group: Callable[[Sequence[bytes]], Hashable], request: Sequence[bytes]) -> Hashable:
+    hash(result := group(request))
+    return result
+
+
+def _inspect_blocking(blocks: Blocks, request: Sequence[bytes]) -> None:
+    if blocks.seconds(request) is not None and blocks.group is not None:
+        _hashable(blocks.group, request)
 
 
 def _may_lack_keys(command: Command) -> bool:
@@ -142,9 +161,17 @@ def _restriction(command: Command, store: Any, args: list[bytes]) -> tuple[Conta
     return (), f"ERR plug-in command '{command.name}' cannot write to a store of level raft"
 
 
+def _refuse_endless_retries(name: str, blocks: Blocks, view: BlockingCommandStore, args: list[bytes], reply: object) -> None:
+    """Raise CommandError if a command writes and then blocks: each write would make it run again."""
+    if view.has_written and isinstance(reply, bytes) and reply in blocks.empty_replies and blocks.seconds(args) is not None:
+        raise CommandError(f"ERR plug-in command '{name}' cannot block after it has written")
+
+
 def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], Any]]) -> Callable[[Session, list[bytes]], Any]:
     function: Callable[[Session, list[bytes]], object] = command.function
     check, writes = ReplyCheck(command.name), "write" in command.flags
+    blocks = command.blocks if command.blocks is not None and command.blocks.kind == ANY_CHANGE else None
+    view_class = CommandStore if blocks is None else BlockingCommandStore
 
     def run(session: Session, args: list[bytes]) -> object:
         store, has_only_read = session.store, False
@@ -153,10 +180,12 @@ def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], 
             for inspect_request in inspectors:
                 inspect_request(args)
             writable, refusal = _restriction(command, store, args)
-            view = CommandStore(store, writable, refusal, session.server)
+            view = view_class(store, writable, refusal, session.server)
             session.store = view
             reply = function(session, args)
             has_only_read = not writes
+            if blocks is not None:
+                _refuse_endless_retries(command.name, blocks, view, args, reply)
         except CommandError:
             raise
         except FAILURES as failure:

@@ -32,7 +32,7 @@ from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.layers.rate import RateFactory
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.resp import built_in_commands
-from hypercache.resp.table import Command, Needs, default_timeout
+from hypercache.resp.table import ANY_CHANGE, Blocks, Command, Needs, default_timeout
 from hypercache.storage_tier.backends.registry import built_in_backends
 from hypercache.store import built_in_policies
 from hypercache.store.eviction import REDIS_NAMES
@@ -181,6 +181,8 @@ class Admission:
         for each in (entry, *entry.subcommands.values()):
             if each.is_async or IAsyncCommand.providedBy(plugin):
                 _check_async(each)
+            if each.blocks is not None:
+                _check_blocking(each)
         return entry
 
     def _accept(self, plugin: Any) -> Any:
@@ -219,6 +221,14 @@ def _check_async(entry: Command) -> None:
     others = [name for name in ("steps", "blocks", "answers_later", "runs_script", "flushes") if getattr(entry, name)]
     _require(not others, f"an asynchronous command cannot declare {', '.join(others)}")
     _require(not (entry.shares and entry.touches_session), "a scatter/gather command needs the flag readonly or write")
+
+
+def _check_blocking(entry: Command) -> None:
+    blocks = entry.blocks
+    _require(isinstance(blocks, Blocks), f"its blocks must come from hypercache.resp.blocking.until_changed, not {blocks!r}")
+    if blocks is not None and blocks.kind == ANY_CHANGE:
+        _require(entry.has_keys and not entry.touches_session, "a blocking command needs keys, and the flag readonly or write")
+        _require(entry.joiner is None, "a blocking command cannot declare a joiner")
 
 
 def violation(interface: Any, error: Invalid) -> str:

@@ -3,7 +3,7 @@
 import pytest
 from hiredis import Reader
 
-from hypercache.client.command_info import CommandTable
+from hypercache.client.command_info import CommandInfo, CommandTable
 from hypercache.resp import built_in_commands
 from hypercache.resp.commands.server.command import command_info
 from hypercache.resp.placement import key_positions, only_slot
@@ -87,6 +87,10 @@ def test_the_only_key_of_every_command_is_known(rules):
 def test_blocking_timeouts(rules, line, seconds):
     request = line.encode().split()
     assert rules.find(request).blocking_seconds(request) == seconds
+
+
+def test_blocking_command_of_a_plugin_has_no_time_limit():
+    assert CommandInfo("plug.take", (1, 1, 1), waits=True).blocking_seconds([b"PLUG.TAKE", b"key", b"60", b"1"]) == 0
 
 
 @pytest.mark.parametrize(

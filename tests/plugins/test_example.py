@@ -59,6 +59,7 @@ def test_all_example_plugins_are_found() -> None:
         ("echo", "IMessageHandlerFactory"),
         ("bounded.add", "IRESPCommand"),
         ("bounded.get", "IRESPCommand"),
+        ("bounded.take", "IRESPCommand"),
         ("echo.reverse", "IRESPCommand"),
         ("greeter", "ILoaderFactory"),
         ("passphrase", "IAuthProviderFactory"),
@@ -66,6 +67,19 @@ def test_all_example_plugins_are_found() -> None:
         ("tmp-first", "IEvictionPolicy"),
         ("all-lines", "IConflictResolver"),
     }
+
+
+@pytest.mark.usefixtures("example")
+@pytest_twisted.ensureDeferred
+async def test_take_blocks_until_the_counter_is_high_enough(tmp_path: Path) -> None:
+    node = Node({"node.data_dir": tmp_path, "resp.listen": "off"})
+    await node.start()
+    taken = node.execute("BOUNDED.TAKE", "key", 3, 0)
+    assert await node.execute("BOUNDED.ADD", "key", 2, 9) == 2
+    assert await node.execute("BOUNDED.TAKE", "key", 3, "0.01") is None
+    assert await node.execute("BOUNDED.ADD", "key", 2, 9) == 4
+    assert await taken == 1
+    await node.stop()
 
 
 @pytest.mark.usefixtures("example")

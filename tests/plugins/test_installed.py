@@ -224,6 +224,7 @@ def test_the_plugins_are_listed_with_their_distribution(environment: Environment
         "all-lines",
         "bounded.add",
         "bounded.get",
+        "bounded.take",
         "echo",
         "echo.reverse",
         "greeter",

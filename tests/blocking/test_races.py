@@ -1,0 +1,84 @@
+"""Random joins, writes, timeouts and disconnects that overlap on slow links: no client keeps waiting for data that is there."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import pytest
+
+from hypercache.resp.execution import blocking
+from tests.blocking.routes import Route, served
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Queue(NamedTuple):
+    """Commands on ``@a`` and ``@b``, in which ``KEY`` is one of the two and ``KEYS`` both."""
+
+    waits: str
+    adds: str
+    timeouts: tuple[str, str]  # none, and a short one
+    is_empty: Callable[[Route, str], Any]
+
+
+QUEUES = {
+    "list": Queue("BLPOP KEYS TIMEOUT", "RPUSH KEY v", ("0", "0.05"), lambda route, key: not route.ask(f"LLEN {key}")),
+    "stream": Queue(
+        "XREADGROUP GROUP g c COUNT 1 BLOCK TIMEOUT STREAMS KEYS > >",
+        "XADD KEY * f v",
+        ("0", "50"),
+        lambda route, key: not route.ask(f"XREADGROUP GROUP g c STREAMS {key} >"),
+    ),
+    "plug-in": Queue(
+        "PLUG.TAKE KEY 1 TIMEOUT", "INCR KEY", ("0", "0.05"), lambda route, key: route.ask(f"GET {key}") in (None, b"0")
+    ),
+}
+
+
+def test_a_renewal_makes_up_for_a_lost_notification(monkeypatch: pytest.MonkeyPatch) -> None:
+    route = Route("unsharded node")
+    route.ask("XADD @s 1-0 f v")
+    clients = route.block("XREAD BLOCK 0 STREAMS @s $")
+    monkeypatch.setattr(type(route.cluster.node(route.primary).server.channels.remote), "notify_node", lambda *_: None)
+    route.ask("XADD @s 2-0 f v")
+    assert not served(clients)
+    route.cluster.run(blocking.BLOCKED_SLICE_SECONDS)
+    assert served(clients) == [0]
+
+
+@pytest.mark.usefixtures("no_sweeps")
+@pytest.mark.parametrize("title", QUEUES)
+@pytest.mark.parametrize(
+    "kind", ["unsharded", *(pytest.param(each, marks=pytest.mark.slow) for each in ("sharded", "quorum", "raft"))]
+)
+def test_no_wake_up_is_lost(monkeypatch: pytest.MonkeyPatch, kind: str, title: str) -> None:
+    route, queue, rng = Route(f"{kind} proxy"), QUEUES[title], random.Random(kind + title)
+    cluster, nodes = route.cluster, (1, 2, 3, route.via)
+    if title != "list":
+        # Their renewals retry nobody, but they cross notifications.
+        monkeypatch.setattr(blocking, "BLOCKED_SLICE_SECONDS", 0.03)
+    for key in ("@a", "@b") if title == "stream" else ():
+        route.ask(f"XGROUP CREATE {key} g $ MKSTREAM")
+    cluster.slow_down(0.006)
+    for _ in range(12):
+        waiting: list[tuple[Any, str]] = []
+        for client in [route.connect(rng.choice(nodes)) for _ in range(12)]:
+            keys = rng.sample(("@a", "@b"), 2)
+            line = rng.choice((queue.waits, queue.adds)).replace("TIMEOUT", rng.choice((*queue.timeouts, "0")))
+            client.send(*route.words(line.replace("KEYS", " ".join(keys)).replace("KEY", keys[0])))
+            waiting += [(client, key) for key in keys[: 2 if "KEYS" in line else 1]]
+            cluster.run(rng.random() * 0.008)
+            if rng.random() < 0.1:
+                gone = rng.choice(waiting)[0]
+                gone.close()
+                waiting = [each for each in waiting if each[0] is not gone]
+        cluster.run(0.7)
+        assert all(queue.is_empty(route, key) for key in sorted({key for client, key in waiting if not client.replies}))
+        for client, _ in waiting:
+            client.close()
+    cluster.run(0.1)
+    for node in nodes:
+        waiting_queues = cluster.world.machines[node].node.server.waiting
+        assert (waiting_queues.blocked, waiting_queues.timed, waiting_queues.has_claims) == (0, 0, False)
