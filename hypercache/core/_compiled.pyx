@@ -10,7 +10,7 @@ from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_SetItem
 from cpython.mem cimport PyMem_Free
-from cpython.object cimport PyObject
+from cpython.object cimport Py_TYPE, PyObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from libc.math cimport INFINITY, asin, cos, fabs, signbit, sin, sqrt
 from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -30,13 +30,14 @@ from hypercache.limits import CHANGED_KEY_BYTES, DELTA_VALUE_MIN_BYTES
 from hypercache.limits import KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
 from hypercache.values.rdb import VALKEY_VERSION as _DUMP_VALKEY_VERSION, VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
+from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash, expire_at, use_deadline_order
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
 from hypercache.values.sets import Set
 from hypercache.values.members import bytes_cost, drawn
 from hypercache.values.sorted_sets import Row as Pairs, SortedSet
 from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO
-from hypercache.values.streams import Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
+from hypercache.values.streams import Group as StreamGroup, Node as StreamNode, Pending, Stream, id_after, id_before, trim_limit
 from hypercache.values.tags import TAGGED as _TAGGED, Tagged
 from hypercache.values import Encoded, compacted, decoded, free_step, measured, type_coded, type_name_of, type_of
 
@@ -84,6 +85,7 @@ include "commands/packed/lists.pxi"
 include "commands/random_members.pxi"
 include "commands/multi_key.pxi"
 include "commands/set_algebra.pxi"
+include "commands/scores.pxi"
 include "commands/zset_ranges.pxi"
 include "commands/packed/sorted_sets.pxi"
 include "commands/bitmaps.pxi"
@@ -96,6 +98,9 @@ include "commands/large/hashes.pxi"
 include "commands/large/sets.pxi"
 include "commands/large/sorted_sets.pxi"
 include "commands/large/lists.pxi"
+include "encodings/deadline_order.pxi"
+include "encodings/hash_fields.pxi"
+include "commands/field_expiry.pxi"
 include "commands/large/dispatch.pxi"
 include "commands/large/decoding.pxi"
 include "memory/defragmentation.pxi"

@@ -99,17 +99,22 @@ def watch_fields(store: Store, key: bytes, value: Any) -> None:
     if type(value) is Opaque and value.kind is not None and value.kind.parts is not None and not store.table.logged:
         value = value.opened()
         parts = type_of(value).parts
-    due = store._due
     if parts is None and type(value) is not LingeringHash:
         store.unwatch_fields(key)
         return
-    if due is None:
-        due = store._due = new_table(0, store._rng)
     try:
         soonest = value.until if parts is None else parts.soonest(value)
     except CommandError:
         # A plug-in's error must not fail replication or recovery. The next command that reads the value gets it.
         return
+    watch_deadline(store, key, soonest)
+
+
+def watch_deadline(store: Store, key: bytes, soonest: int) -> None:
+    """Put a key into the expiry index, with the earliest deadline of its fields in Unix milliseconds."""
+    due = store._due
+    if due is None:
+        due = store._due = new_table(0, store._rng)
     if due.put(key, b"", soonest, 0):
         for other in due.sample(_STALE_CHECKS_COUNT):
             if store.table.deadline(other) is None and other != key:

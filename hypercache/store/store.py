@@ -955,6 +955,7 @@ class Store:
 
     current = field_expiry.current
     expire_fields = field_expiry.expire_fields
+    watch_deadline = field_expiry.watch_deadline
     unwatch_fields = field_expiry.unwatch_fields
 
     # Internals

@@ -6,7 +6,7 @@ They have their own type code, so that code that only knows plain hashes, such a
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgspec
 from sortedcontainers import SortedList
@@ -35,6 +35,7 @@ class ExpiringHash(Hash):
 
     deadlines: dict[bytes, int]  # changed by `expire_at` and `persist`
     order: SortedList[tuple[int, bytes]] | None  # (deadline, field), earliest first; None while there are few
+    _order_class: ClassVar[Any] = SortedList
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]], deadlines: Mapping[bytes, int]) -> None:
         super().__init__(pairs)
@@ -48,7 +49,7 @@ class ExpiringHash(Hash):
         if self.order is None:
             if len(self.deadlines) <= _FEW_COUNT:
                 return min(self.deadlines.values())
-            self.order = SortedList((deadline, field) for field, deadline in self.deadlines.items())
+            self.order = self._order_class((deadline, field) for field, deadline in self.deadlines.items())
         first: int = self.order[0][0]
         return first
 
@@ -101,6 +102,11 @@ class ExpiringHash(Hash):
         if self.order is None:
             return [field for field, deadline in self.deadlines.items() if deadline <= now_ms]
         return [field for _, field in self.order[: self.order.bisect_left((now_ms + 1, b""))]]
+
+
+def use_deadline_order(kind: type) -> None:
+    """Sort the deadlines of large hashes with a faster class than `SortedList`. The compiled core calls this on import."""
+    ExpiringHash._order_class = kind
 
 
 class LingeringHash(Hash):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.registry import Opaque
 
 if TYPE_CHECKING:
@@ -21,6 +22,8 @@ def free_step(value: Any) -> bool:
     if type(value) is Opaque:
         # The key's next value may have the same object of the plug-in.
         return False
+    if type(value) is ExpiringHash and (shed := getattr(value.order, "shed", None)) is not None and shed(_STEP_COUNT):
+        return True
     for container in _containers_in(value):
         count = min(len(container), _STEP_COUNT)
         if isinstance(container, list):

@@ -18,7 +18,7 @@ from Cython.Compiler.Visitor import TreeVisitor
 
 from hypercache import core
 from hypercache.core.handlers import ImmediateFastPath, RaftFastPath
-from hypercache.values import hashes, lists, registry, sets, sorted_sets, streams
+from hypercache.values import expiring_hashes, hashes, lists, registry, sets, sorted_sets, streams
 
 CORE = Path(core.__file__).parent
 STUB = ast.parse((CORE / "_compiled.pyi").read_text())
@@ -27,6 +27,7 @@ CONTRACTS = ast.parse((CORE / "contracts.py").read_text())
 KNOWN_CLASSES = (
     *(ABCMeta, Random, bytes, deque, dict, int, list, set, slice, str),
     *(ImmediateFastPath, RaftFastPath, registry.ValueType, hashes.Hash, lists.List, sets.Set, sorted_sets.SortedSet),
+    expiring_hashes.ExpiringHash,
     *(streams.Stream, streams.Node, streams.Group, streams.Consumer, streams.Deliveries, streams.Pending),
 )
 OPERATORS = {"__call__", "__contains__", "__getitem__", "__iter__", "__len__", "__reversed__"}

@@ -61,7 +61,6 @@ cdef bint restore_value(Engine engine, Argument* a, int count, OutputBuffer* out
     if decoder.large is None:
         engine.set(&a[1], &decoder.data, deadline, found.slot, found.hashed, PACKED if decoder.code else 0)
     else:
-        table.clock += 1
-        table.note_set(&a[1], found.slot, table.put(bytes_of(&a[1]), decoder.large, deadline, stamp_from(table.clock, table.own)))
+        set_object(table, &a[1], found.slot, decoder.large, deadline)
     add(out, b"+OK\r\n", 5)
     return True

@@ -273,17 +273,21 @@ cdef bint run_geo_search(Engine engine, Request* request, Argument* a, OutputBuf
 
 
 cdef bint store_matches(Engine engine, Argument* a, Search* search, GeoMatch* found, int64_t size) except -1:
-    cdef Member[MEMBERS_MAX_COUNT] members
-    cdef int i
-    if size > MEMBERS_MAX_COUNT:
-        return False
-    for i in range(<int>size):
-        if search.stores_distance:
-            found[i].member.score = found[i].distance / search.unit
-        if member_index(members, i, &found[i].member.string) >= 0:
-            return False
-        put_in_order(members, i, &found[i].member)
-    return store_members(engine, a, members, <int>size)
+    cdef Member* members = allocate_members(size)
+    cdef int64_t i
+    try:
+        for i in range(size):
+            members[i] = found[i].member
+            if search.stores_distance:
+                members[i].score = found[i].distance / search.unit
+        qsort(members, size, sizeof(Member), by_rank_order)
+        for i in range(1, size):
+            # The cells of a very large area may overlap.
+            if is_same(&members[i - 1].string, &members[i].string):
+                return False
+        return size <= INT_MAX and store_any_members(engine, a, members, <int>size)
+    finally:
+        free(members)
 
 
 cdef int reply_matches(Engine engine, Search* search, GeoMatch* found, int64_t size, OutputBuffer* out) except -1:

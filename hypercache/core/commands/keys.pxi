@@ -1,7 +1,9 @@
 # Generic commands on keys of any type, and on the whole keyspace.
 
 cdef enum:
-    LISTED_MAX_COUNT = 1024
+    # Python examines more keys in steps, between other commands.
+    LISTED_MAX_COUNT = 10000
+    LISTED_BATCH_COUNT = 32  # records that are prefetched together
     EMBEDDED_MAX_BYTES = 44
 
 
@@ -9,7 +11,10 @@ cdef enum:
 cdef tuple _NAMES = (b"string", *[type_coded(code).name.encode() for code in range(LIST_CODE, EXPIRING_CODE + 1)])
 
 
-cdef Argument[LISTED_MAX_COUNT] listed
+cdef struct KeyFilter:
+    # The pattern is NULL if all keys match. The type's name is in lower case, and NULL for any type.
+    Argument pattern, kind
+    int64_t seen, found
 
 
 cdef bint run_on_keys(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
@@ -120,23 +125,34 @@ cdef bint run_copy_or_rename(Engine engine, int op, Argument* a, int count, Outp
     cdef KeyLookup source, target
     cdef Record* record
     cdef Argument value
+    cdef HashFields fields
     cdef bint replaces = op == RENAME or (count == 4 and is_word(&a[3], b"REPLACE", 7))
     if count != (4 if op == COPY and replaces else 3) or is_same(&a[1], &a[2]):
         return False
     if not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target):
         return False
     record = source.record
-    if record == NULL or record.value_size == OBJECT or has_blocked_client(engine, &a[1]) or has_blocked_client(engine, &a[2]):
+    if record == NULL or has_blocked_client(engine, &a[1]) or has_blocked_client(engine, &a[2]):
         return False
-    if tags_of(record).size:
+    stored = value_of(record) if record.value_size == OBJECT else None
+    if tags_of(record).size or not (stored is None or type(stored) in (bytes, ExpiringHash) or is_compiled_object(stored)):
         return False
+    fields.soonest = 0
+    if type(stored) is ExpiringHash or (stored is None and record.value_size & PACKED and value_ptr(record)[0] == EXPIRING_CODE):
+        if not open_fields(engine.table, record, &fields):
+            return False
     if op == COPY:
         count_read(engine, &source)
     if target.record != NULL and not replaces:
         add(out, b":0\r\n", 4)
         return True
-    value.ptr, value.size = value_ptr(record), value_size(record)
-    engine.set(&a[2], &value, source.deadline, target.slot, target.hashed, record.value_size & PACKED)
+    if stored is None:
+        value.ptr, value.size = value_ptr(record), value_size(record)
+        engine.set(&a[2], &value, source.deadline, target.slot, target.hashed, record.value_size & PACKED)
+    else:
+        set_object(engine.table, &a[2], target.slot, type_of(stored).copy(stored) if op == COPY else stored, source.deadline)
+    if fields.soonest:
+        engine.store.watch_deadline(bytes_of(&a[2]), fields.soonest)
     if op != COPY:
         remove_key(engine, &a[1], source.slot, source.hashed)
     if op == RENAME:
@@ -164,7 +180,7 @@ cdef bint scan(Engine engine, Argument* a, int count, OutputBuffer* out) except 
             kind = bytes_of(&a[i + 1]).lower()
         elif not is_word(&a[i], b"COUNT", 5) or not to_int64(a[i + 1].ptr, a[i + 1].size, &wanted):
             return False
-    return 0 < wanted <= LISTED_MAX_COUNT // 2 and list_keys(engine, <uint32_t>cursor, wanted, &pattern, True, out, kind)
+    return 0 < wanted <= LISTED_MAX_COUNT and list_keys(engine, <uint32_t>cursor, wanted, &pattern, True, out, kind)
 
 
 cdef bint list_keys(
@@ -174,46 +190,80 @@ cdef bint list_keys(
     cdef Table table = engine.table
     cdef IndexCursor position
     cdef Node* leaf
-    cdef Record* record
-    cdef uint64_t* entries
-    cdef int64_t seen = 0
-    cdef int found = 0, i
+    cdef Record* records[LISTED_BATCH_COUNT]
+    cdef KeyFilter keys = KeyFilter(pattern[0], Argument(NULL, 0), 0, 0)
+    cdef size_t start = out.size
+    cdef int count = 0
     cdef uint32_t index, next = slot
-    cdef bint matches_all = pattern.size == 1 and pattern.ptr[0] == c"*"
-    if pattern.size > PATTERN_MAX_BYTES:
+    if pattern.size > PATTERN_MAX_BYTES or table.importing:
         return False
+    if pattern.size == 1 and pattern.ptr[0] == c"*":
+        keys.pattern.ptr = NULL
+    if kind is not None:
+        view_bytes(kind, &keys.kind)
     position.digits[0], position.digits[1], position.length = slot >> 7, slot & 127, SLOT_DEPTH
     while True:
         leaf = seek(&table.root, 0, &position, position.length, False)
         if leaf != NULL:
             next = position.digits[0] << 7 | position.digits[1]
-        if leaf == NULL or (seen >= wanted and next != slot):
+        if keys.seen + count >= wanted:
+            # Expired keys do not count.
+            count = add_matching_keys(table, records, count, &keys, out)
+        if leaf == NULL or (keys.seen >= wanted and next != slot):
             break
         slot = next
-        entries = <uint64_t*>leaf.ptr
         for index in range(leaf.size):
-            if not entries[index]:
-                continue
-            record = record_in(entries[index])
-            if table.has_expired(record):
-                if table.importing:
-                    return False
-                continue
-            if found == LISTED_MAX_COUNT:
-                return False
-            seen += 1
-            listed[found].ptr, listed[found].size = key_ptr(record), key_size(record)
-            found += (matches_all or is_match(pattern, &listed[found])) and (kind is None or type_name(record).lower() == kind)
+            if (<uint64_t*>leaf.ptr)[index]:
+                records[count] = record_in((<uint64_t*>leaf.ptr)[index])
+                prefetch(records[count])
+                count += 1
+                if count == LISTED_BATCH_COUNT:
+                    count = add_matching_keys(table, records, count, &keys, out)
         if not advance_cursor(&position):
             leaf = NULL
             break
-    if says_where:
-        add(out, b"*2\r\n", 4)
-        reply_number_string(0 if leaf == NULL and seen < wanted else (slot + 1) % SLOTS_COUNT, out)
-    add_number(out, c"*", found)
-    for i in range(found):
-        add_bulk(out, listed[i].ptr, listed[i].size)
+    add_matching_keys(table, records, count, &keys, out)
+    insert_list_header(out, start, keys.found, -1 if not says_where else 0 if keys.seen < wanted else (slot + 1) % SLOTS_COUNT)
     return True
+
+
+cdef int add_matching_keys(Table table, Record** records, int count, KeyFilter* keys, OutputBuffer* out) except -1:
+    """Append the keys of the records that are live and pass the filter. Return 0, the number of records that are left."""
+    cdef Argument key, name
+    cdef int i
+    for i in range(count):
+        if table.has_expired(records[i]):
+            continue
+        keys.seen += 1
+        key = Argument(key_ptr(records[i]), key_size(records[i]))
+        if keys.pattern.ptr != NULL and not is_match(&keys.pattern, &key):
+            continue
+        if keys.kind.ptr != NULL:
+            kind = type_name(records[i])
+            if kind not in _NAMES:
+                # Only the name of a plug-in's type may have capitals.
+                kind = kind.lower()
+            view_bytes(kind, &name)
+            if not is_same(&name, &keys.kind):
+                continue
+        keys.found += 1
+        add_bulk(out, key.ptr, key.size)
+    return 0
+
+
+cdef int insert_list_header(OutputBuffer* out, size_t start, int64_t count, int64_t cursor) except -1:
+    """Turn the items from an offset on into an array, and into the reply of a scan unless the cursor is negative."""
+    cdef char[4 * NUMBER_MAX_BYTES] header
+    cdef size_t end = out.size, size
+    if cursor >= 0:
+        add(out, b"*2\r\n", 4)
+        reply_number_string(cursor, out)
+    add_number(out, c"*", count)
+    size = out.size - end
+    memcpy(header, out.ptr + end, size)
+    memmove(out.ptr + start + size, out.ptr + start, end - start)
+    memcpy(out.ptr + start, header, size)
+    return 0
 
 
 cdef inline int reply_number_string(int64_t number, OutputBuffer* out) except -1:

@@ -35,6 +35,12 @@ cdef int store_packed(Engine engine, KeyLookup* found, PackedBuilder* builder, i
     return 0
 
 
+cdef int set_object(Table table, Argument* key, uint32_t slot, object value, int64_t deadline) except -1:
+    """Replace a key's value and tags with an object, and journal the change."""
+    table.clock += 1
+    return table.note_set(key, slot, table.put(bytes_of(key), value, deadline, stamp_from(table.clock, table.own)))
+
+
 cdef inline int numkeys_index(int op) noexcept nogil:
     """Return the index of a command's numkeys argument, or 0 if it has none."""
     if key_layout(op) == KEYS_NUMKEYS:

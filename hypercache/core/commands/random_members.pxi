@@ -3,6 +3,8 @@
 
 cdef enum:
     RANDOM_MAX_COUNT = 1 << 16
+    # Up to this many items, `Random.sample` draws from a copy of the population, however few it draws.
+    POOL_MIN_COUNT = 21
 
 
 cdef int random_index(object rng, int count) except -1:
@@ -15,6 +17,33 @@ cdef int random_index(object rng, int count) except -1:
     while index >= count:
         index = bits_of(bits)
     return index
+
+
+cdef list random_positions(object rng, int count, int64_t wanted):
+    """Return what `hypercache.values.members.drawn` does for the indexes below ``count``."""
+    cdef list positions = [], pool
+    cdef set taken
+    cdef int64_t pool_max = 4
+    cdef int i, index
+    if wanted < 0:
+        return drawn(rng, range(count), wanted)
+    wanted = min(wanted, <int64_t>count)
+    while pool_max < 3 * wanted:
+        pool_max *= 4
+    if count <= POOL_MIN_COUNT + (pool_max if wanted > 5 else 0):
+        pool = list(range(count))
+        for i in range(<int>wanted):
+            index = random_index(rng, count - i)
+            positions.append(pool[index])
+            pool[index] = pool[count - i - 1]
+        return positions
+    taken = set()
+    while len(positions) < wanted:
+        position = random_index(rng, count)
+        if position not in taken:
+            taken.add(position)
+            positions.append(position)
+    return positions
 
 
 cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pattern) noexcept:
@@ -85,7 +114,7 @@ cdef bint reply_random_members(
         or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT
     ):
         return False
-    positions = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
+    positions = random_positions(engine.core.server.rng, count // step, wanted)
     add_number(out, c"*", len(positions) * (2 if paired and not engine.resp3 else 1))
     for index in positions:
         if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
@@ -128,7 +157,7 @@ cdef int pop_random_packed(
         chosen = [random_index(rng, count)]
         add_bulk(out, members[chosen[0]].ptr, members[chosen[0]].size)
     else:
-        chosen = drawn(rng, range(count), wanted)
+        chosen = random_positions(rng, count, wanted)
         add_number(out, c"~" if engine.resp3 else c"*", len(chosen))
     for index in chosen:
         if request.count == 3:

@@ -110,7 +110,7 @@ cdef bint list_pending(Engine engine, Request* request, Argument* a, object grou
     pending = group.pending
     if not 6 <= request.count <= 7 or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0:
         return False
-    first, last = parse_full_id(&a[3]), parse_full_id(&a[4])
+    first, last = parse_range_bound(&a[3], False), parse_range_bound(&a[4], True)
     if first is None or last is None:
         return False
     if request.count == 7:

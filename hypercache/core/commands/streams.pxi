@@ -359,7 +359,7 @@ cdef int reply_stream_entry(tuple entry, tuple row, OutputBuffer* out) except -1
 
 
 cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
-    """Run ``XRANGE key first last [COUNT count]`` or XREVRANGE, with ``-``, ``+`` or full ids."""
+    """Run ``XRANGE key first last [COUNT count]`` or XREVRANGE."""
     cdef int count = request.count
     cdef int64_t maximum = 0
     cdef bint reverse = request.op == XREVRANGE
@@ -367,13 +367,27 @@ cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* 
         count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0
     ):
         return False
-    first = parse_full_id(&a[3] if reverse else &a[2])
-    last = parse_full_id(&a[2] if reverse else &a[3])
+    first = parse_range_bound(&a[3] if reverse else &a[2], False)
+    last = parse_range_bound(&a[2] if reverse else &a[3], True)
     if first is None or last is None:
         return False
     entries = value.range(first, last, maximum, reverse=reverse)
     reply_stream_entries(entries, out)
     return True
+
+
+cdef object parse_range_bound(Argument* string, bint is_last):
+    """Return the first or last id within a bound, which may be exclusive or just milliseconds; None to fall back to Python."""
+    cdef bint is_exclusive = string.size > 2 and string.ptr[0] == c"("
+    cdef Argument rest = Argument(string.ptr + is_exclusive, string.size - is_exclusive)
+    cdef int64_t milliseconds = 0
+    if to_int64(rest.ptr, rest.size, &milliseconds) and milliseconds >= 0:
+        entry = milliseconds, LAST[1] if is_last else 0
+    else:
+        entry = parse_full_id(&rest)
+    if entry is None or not is_exclusive:
+        return entry
+    return id_before(entry) if is_last else id_after(entry)
 
 
 cdef object parse_full_id(Argument* string):

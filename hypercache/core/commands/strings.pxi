@@ -1,12 +1,24 @@
 # String commands, and the expiry and multi-key commands that work on any type.
 
 
+cdef inline bint string_of(Record* record, Argument* string) noexcept:
+    """Get a record's string, which is inline or an object. Return False for any other value."""
+    if not is_string(record):
+        return False
+    if record.value_size == OBJECT:
+        view_bytes(<bytes>object_ref_of(record).value, string)
+    else:
+        string.ptr, string.size = value_ptr(record), record.value_size
+    return True
+
+
 cdef bint read_string(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command that reads one key."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count
     cdef Record* record
     cdef int64_t deadline, first, last, size
+    cdef Argument string = Argument(NULL, 0)
     if op in (GETRANGE, SUBSTR):
         if count != 4 or not to_int64(a[2].ptr, a[2].size, &first) or not to_int64(a[3].ptr, a[3].size, &last):
             return False
@@ -27,9 +39,9 @@ cdef bint read_string(Engine engine, Request* request, Argument* a, OutputBuffer
             deadline = max(<int64_t>0, deadline - table.now)
         add_number(out, c":", deadline // 1000 + (deadline % 1000 >= 500) if op in (TTL, EXPIRETIME) else deadline)
         return True
-    if record != NULL and record.value_size & PACKED:
+    if record != NULL and not string_of(record, &string):
         return op == TYPE and reply_type(engine, record, out)
-    size = 0 if record == NULL else record.value_size
+    size = string.size
     if op in (GETRANGE, SUBSTR):
         if (first < 0 and last < 0 and first > last) or not size:
             size = 0
@@ -54,7 +66,7 @@ cdef bint read_string(Engine engine, Request* request, Argument* a, OutputBuffer
     if size <= 0:
         add(out, b"$0\r\n\r\n", 6)
     else:
-        add_bulk(out, value_ptr(record) + first, size)
+        add_bulk(out, string.ptr + first, size)
     return True
 
 
@@ -116,7 +128,7 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuff
         if by == -MAX_INT64 - 1:
             return False
         by = -by
-    if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
+    if sum_overflows(number, by):
         return False
     number += by
     value.ptr, value.size = text, format_int64(number, text)
@@ -143,9 +155,16 @@ cdef bint append_string(
     return True
 
 
-cdef bint may_expire(Record* record, Argument* condition, int64_t deadline) noexcept:
-    """Return whether NX, XX, GT or LT allows a new deadline. No deadline counts as infinite."""
-    cdef int64_t stored = deadline_of(record) if record.key_size & EXPIRES else 0
+cdef inline bint sum_overflows(int64_t number, int64_t by) noexcept nogil:
+    return (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by)
+
+
+cdef inline bint is_expiry_condition(Argument* word) noexcept nogil:
+    return is_word(word, b"NX", 2) or is_word(word, b"XX", 2) or is_word(word, b"GT", 2) or is_word(word, b"LT", 2)
+
+
+cdef bint may_expire(int64_t stored, Argument* condition, int64_t deadline) noexcept:
+    """Return whether NX, XX, GT or LT allows a new deadline in place of the stored one. No deadline counts as infinite."""
     if is_word(condition, b"NX", 2):
         return not stored
     if is_word(condition, b"XX", 2):
@@ -164,12 +183,12 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
     # Python knows who is an importer.
     if table.importing:
         return False
+    if op in (DELIFEQ, DELEX):
+        return delete_if(engine, request, a, out)
     if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT):
         if not 3 <= count <= 4 or not to_int64(a[2].ptr, a[2].size, &number) or not -MAX_SECONDS < number < MAX_SECONDS:
             return False
-        if count == 4 and not (
-            is_word(&a[3], b"NX", 2) or is_word(&a[3], b"XX", 2) or is_word(&a[3], b"GT", 2) or is_word(&a[3], b"LT", 2)
-        ):
+        if count == 4 and not is_expiry_condition(&a[3]):
             return False
         deadline = number * 1000 if op in (EXPIRE, EXPIREAT) else number
         if op in (EXPIRE, PEXPIRE):
@@ -196,7 +215,7 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
             add(out, b":0\r\n", 4)
             return True
         add(out, b":1\r\n", 4)
-    elif record == NULL or (count == 4 and not may_expire(record, &a[3], deadline)):
+    elif record == NULL or (count == 4 and not may_expire(deadline_of(record), &a[3], deadline)):
         add(out, b":0\r\n", 4)
         return True
     else:
@@ -208,6 +227,28 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
         remove_key(engine, &a[1], request.slot, request.hashed)
         return True
     set_deadline(engine, &a[1], request, record, deadline)
+    return True
+
+
+cdef inline int parse_comparison(Argument* word) noexcept nogil:
+    """Return 1 for IFEQ, -1 for IFNE, and 0 for any other word."""
+    return 1 if is_word(word, b"IFEQ", 4) else -1 if is_word(word, b"IFNE", 4) else 0
+
+
+cdef bint delete_if(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
+    """Run ``DELIFEQ key value`` or ``DELEX key IFEQ|IFNE value``."""
+    cdef int comparison = 1 if request.op == DELIFEQ else parse_comparison(&a[2]) if request.count == 4 else 0
+    cdef Record* record
+    cdef Argument value
+    cdef bint deletes
+    if not comparison or (request.op == DELIFEQ and request.count != 3) or not engine.find(request, &record):
+        return False
+    if record != NULL and not string_of(record, &value):
+        return False
+    deletes = record != NULL and is_same(&value, &a[request.count - 1]) == (comparison > 0)
+    if deletes:
+        remove_key(engine, &a[1], request.slot, request.hashed)
+    add_number(out, c":", deletes)
     return True
 
 
@@ -297,17 +338,21 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
 
 
 cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
-    """Run ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [TAGS numtags tag ...]``."""
-    cdef int i = 3, condition = 0
+    """Run ``SET key value [NX|XX|IFEQ value|IFNE value] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [TAGS numtags tag ...]``."""
+    cdef int i = 3, condition = 0, comparison = 0
     cdef bint returns_old = False, keeps = False, expires = False
     cdef int64_t deadline = 0, tag_count = 0
     cdef Record* record = NULL
-    cdef Argument tags
+    cdef Argument tags, operand, value
+    cdef bint is_refused
     while i < request.count:
         if is_word(&a[i], b"NX", 2) and condition >= 0:
             condition = 1
         elif is_word(&a[i], b"XX", 2) and condition <= 0:
             condition = -1
+        elif i + 1 < request.count and not comparison and parse_comparison(&a[i]):
+            comparison, operand = parse_comparison(&a[i]), a[i + 1]
+            i += 1
         elif is_word(&a[i], b"GET", 3):
             returns_old = True
         elif is_word(&a[i], b"KEEPTTL", 7) and not expires:
@@ -324,14 +369,20 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         else:
             return False
         i += 1
-    if condition or returns_old or keeps:
+    if comparison and (condition or engine.core.lacks_features):
+        return False
+    if condition or comparison or returns_old or keeps:
         if not engine.find(request, &record):
             return False
-        if returns_old and record != NULL and not is_string(record):
+        if (returns_old or comparison) and record != NULL and not string_of(record, &value):
             return False
     if returns_old:
         engine.reply_value(record, out)
-    if (condition > 0 and record != NULL) or (condition < 0 and record == NULL):
+    if comparison:
+        is_refused = (record != NULL and is_same(&value, &operand)) != (comparison > 0)
+    else:
+        is_refused = (condition > 0 and record != NULL) or (condition < 0 and record == NULL)
+    if is_refused:
         if not returns_old:
             engine.reply_nil(out)
         return True

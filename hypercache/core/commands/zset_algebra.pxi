@@ -1,13 +1,30 @@
-# Commands on several packed sorted sets: union, intersection and difference, their STORE variants, and multi-key pops.
+# Commands on several sorted sets: union, intersection and difference, their STORE variants, and multi-key pops.
 
 cdef enum:
-    SCORED_MAX_COUNT = 8
+    SCORED_MAX_COUNT = 1024
+
+cdef enum Aggregate:
+    SUM_OF_SCORES
+    LOWEST_SCORE
+    HIGHEST_SCORE
 
 cdef struct Source:
     Request key
     Record* record
     int count
     Member[MEMBERS_MAX_COUNT] members
+    # Set by `open_any_source`. A large value has `entries` instead of `members`; those of a set have no scores.
+    Dict* entries
+    bint has_scores
+    double weight
+
+cdef struct Combination:
+    # The sources in the order in which they are combined, and the options.
+    Source** sources
+    int count
+    Aggregate aggregate
+    bint with_scores
+    int64_t maximum
 
 
 cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
@@ -55,127 +72,206 @@ cdef inline void use_source(Engine engine, Source* source) noexcept:
         engine.table.count_use(source.record)
 
 
+cdef bint open_any_source(Engine engine, Request* request, int index, Source* source) except -1:
+    """Like `open_source`, but the value may be large."""
+    source.entries, source.weight = NULL, 1
+    if open_source(engine, request, index, source):
+        return True
+    value = None if source.record == NULL or source.record.value_size != OBJECT else value_of(source.record)
+    if (type(value) is not LargeSortedSet and type(value) is not LargeSet) or len(value) > INT_MAX:
+        return False
+    source.has_scores = type(value) is LargeSortedSet
+    source.entries = &(<LargeSortedSet>value).entries if source.has_scores else &(<LargeSet>value).entries
+    source.count = <int>source.entries.count
+    return True
+
+
+cdef inline Member member_at(Source* source, int index) noexcept nogil:
+    """Return one of a source's members, with its weighted score."""
+    cdef Member member
+    if source.entries == NULL:
+        member = source.members[index]
+    else:
+        view_member(source.entries.ptr[index], &member.string)
+        member.score = entry_score(source.entries.ptr[index]) if source.has_scores else 1
+    member.score *= source.weight
+    return member
+
+
+cdef inline int index_in(Source* source, Argument* member) noexcept nogil:
+    """Return a member's index in a source, or -1 if it is absent."""
+    cdef DictEntry* entry
+    if source.entries == NULL:
+        return member_index(source.members, source.count, member)
+    entry = dict_find(source.entries, member)
+    return -1 if entry == NULL else <int>entry.index
+
+
 cdef bint combine_scored(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
-    """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [WITHSCORES]``, ZINTERCARD or a STORE variant."""
-    cdef int op = request.op, count = request.count, i, size = 0, index
-    cdef bint stores = key_layout(op) == KEYS_DESTINATION_NUMKEYS, with_scores = False
-    cdef int first = 2 if stores else 1
-    cdef int64_t number = 0, maximum = 0
-    cdef Source[SCORED_MAX_COUNT] sources
+    """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [option …]``, ZINTERCARD or a STORE variant."""
+    cdef int first = numkeys_index(request.op) + 1, i
+    cdef int64_t number = 0
+    cdef Source* sources
     cdef Source* order[SCORED_MAX_COUNT]
-    cdef Member[MEMBERS_MAX_COUNT] found
-    if count < first + 2 or not to_int64(a[first].ptr, a[first].size, &number):
+    cdef Combination combination = Combination(&order[0], 0, SUM_OF_SCORES, False, 0)
+    if request.count <= first or not to_int64(a[first - 1].ptr, a[first - 1].size, &number):
         return False
-    if not 1 <= number <= SCORED_MAX_COUNT or first + 1 + number > count:
+    if not 1 <= number <= SCORED_MAX_COUNT or first + number > request.count:
         return False
-    i = first + 1 + <int>number
-    if op == ZINTERCARD and count == i + 2:
-        if not is_word(&a[i], b"LIMIT", 5) or not to_int64(a[i + 1].ptr, a[i + 1].size, &maximum) or maximum < 0:
+    combination.count = <int>number
+    sources = <Source*>malloc(combination.count * sizeof(Source))
+    if sources == NULL:
+        raise MemoryError
+    try:
+        for i in range(combination.count):
+            order[i] = &sources[i]
+            if not open_any_source(engine, request, first + i, &sources[i]):
+                return False
+        return parse_combination(request, a, first + combination.count, &combination) and run_combination(
+            engine, request.op, a, &combination, out
+        )
+    finally:
+        free(sources)
+
+
+cdef bint parse_combination(Request* request, Argument* a, int i, Combination* combination) except -1:
+    """Parse WEIGHTS, AGGREGATE, WITHSCORES and LIMIT, from an index on. Return False to fall back to Python."""
+    cdef int op = request.op, index
+    cdef bint weighs = op in (ZUNION, ZINTER, ZUNIONSTORE, ZINTERSTORE)
+    while i < request.count:
+        if op in (ZUNION, ZINTER, ZDIFF) and is_word(&a[i], b"WITHSCORES", 10):
+            combination.with_scores = True
+        elif weighs and is_word(&a[i], b"WEIGHTS", 7) and i + combination.count < request.count:
+            for index in range(combination.count):
+                i += 1
+                if not to_score(a[i].ptr, a[i].size, &combination.sources[index].weight):
+                    return False
+        elif i + 1 == request.count:
             return False
-    elif not stores and op != ZINTERCARD and count == i + 1:
-        with_scores = is_word(&a[i], b"WITHSCORES", 10)
-        if not with_scores:
+        elif weighs and is_word(&a[i], b"AGGREGATE", 9):
+            i += 1
+            if not (is_word(&a[i], b"SUM", 3) or is_word(&a[i], b"MIN", 3) or is_word(&a[i], b"MAX", 3)):
+                return False
+            combination.aggregate = (
+                LOWEST_SCORE if is_word(&a[i], b"MIN", 3) else HIGHEST_SCORE if is_word(&a[i], b"MAX", 3) else SUM_OF_SCORES
+            )
+        elif op == ZINTERCARD and is_word(&a[i], b"LIMIT", 5):
+            i += 1
+            if not to_int64(a[i].ptr, a[i].size, &combination.maximum) or combination.maximum < 0:
+                return False
+        else:
             return False
-    elif count != i:
-        return False
-    for i in range(<int>number):
-        if not open_source(engine, request, first + 1 + i, &sources[i]):
-            return False
-        # Order the sources by size, as Redis does: the order affects how scores are rounded.
+        i += 1
+    return True
+
+
+cdef bint run_combination(Engine engine, int op, Argument* a, Combination* combination, OutputBuffer* out) except -1:
+    """Combine the sources, and reply with the result or store it."""
+    cdef Source** sources = combination.sources
+    cdef bint subtracts = op in (ZDIFF, ZDIFFSTORE)
+    cdef LargeSortedSet united = None
+    cdef Member* found
+    cdef int size, i, index
+    # Order the sources by size, as Redis does: the order affects how scores are rounded.
+    for i in range(0 if subtracts else combination.count):
         index = i
-        while index and op not in (ZDIFF, ZDIFFSTORE) and order[index - 1].count > sources[i].count:
-            order[index] = order[index - 1]
+        while index and sources[index - 1].count > sources[index].count:
+            sources[index - 1], sources[index] = sources[index], sources[index - 1]
             index -= 1
-        order[index] = &sources[i]
     if op in (ZUNION, ZUNIONSTORE):
-        size = unite(order, <int>number, found)
-    elif op in (ZDIFF, ZDIFFSTORE):
-        size = subtract(order, <int>number, found)
-    else:
-        size = intersect(order, <int>number, found, maximum)
-    if size < 0:
-        return False
-    for i in range(<int>number):
-        use_source(engine, &sources[i])
-    if stores:
-        if not store_members(engine, a, found, size):
+        united = unite(combination)
+    size = sources[0].count if united is None else <int>united.entries.count
+    found = allocate_members(size)
+    try:
+        if united is None:
+            size = filter_scored(combination, not subtracts, found)
+        for i in range(0 if united is None else size):
+            view_member(united.entries.ptr[i], &found[i].string)
+            found[i].score = entry_score(united.entries.ptr[i])
+        if op != ZINTERCARD:
+            qsort(found, size, sizeof(Member), by_rank_order)
+        for i in range(combination.count):
+            use_source(engine, sources[i])
+        if key_layout(op) == KEYS_DESTINATION_NUMKEYS and not store_any_members(engine, a, found, size):
             return False
-        add_number(out, c":", size)
-    elif op == ZINTERCARD:
-        add_number(out, c":", size)
-    else:
-        reply_scored(engine, found, size, with_scores, engine.resp3, out)
-    for i in range(<int>number):
+        if op in (ZUNION, ZINTER, ZDIFF):
+            reply_scored(engine, found, size, combination.with_scores, engine.resp3, out)
+        else:
+            add_number(out, c":", size)
+    finally:
+        free(found)
+    for i in range(combination.count):
         engine.count_lookup(sources[i].record)
     return True
 
 
-cdef inline double sum_of(double a, double b) noexcept nogil:
-    """Add two scores. Opposite infinities give 0."""
-    cdef double total = a + b
-    return 0 if total != total else total
+cdef Member* allocate_members(size_t count) except NULL:
+    cdef Member* members = <Member*>malloc((count + 1) * sizeof(Member))
+    if members == NULL:
+        raise MemoryError
+    return members
 
 
-cdef int put_in_order(Member* found, int count, Member* one) noexcept nogil:
-    """Insert a member in order and return the new count."""
-    cdef int index = count
-    while index and (
-        found[index - 1].score > one.score
-        or (found[index - 1].score == one.score and comes_before(&one.string, &found[index - 1].string))
-    ):
-        found[index] = found[index - 1]
-        index -= 1
-    found[index] = one[0]
-    return count + 1
+cdef int by_rank_order(const void* one, const void* other) noexcept nogil:
+    cdef const Member* first = <const Member*>one
+    cdef const Member* second = <const Member*>other
+    if first.score != second.score:
+        return 1 if first.score > second.score else -1
+    return compare_strings(&first.string, &second.string)
 
 
-cdef int unite(Source** sources, int number, Member* found) noexcept nogil:
-    """Compute the union. Return its size, or -1 if it is too large."""
-    cdef Member[MEMBERS_MAX_COUNT] all
+cdef inline double or_zero(double score) noexcept nogil:
+    """Map NaN to 0. It results from opposite infinities, or from an infinity with the weight 0."""
+    return 0 if score != score else score
+
+
+cdef inline double aggregated(Aggregate aggregate, double total, double score) noexcept nogil:
+    if aggregate == SUM_OF_SCORES:
+        return or_zero(total + score)
+    return score if (score < total if aggregate == LOWEST_SCORE else score > total) else total
+
+
+cdef LargeSortedSet unite(Combination* combination):
+    """Return the union. It has only its entries, and no score index."""
+    cdef LargeSortedSet united = LargeSortedSet()
+    cdef DictEntry* entry
+    cdef Member member
+    cdef uint64_t hashed
+    cdef int i, index
+    if not dict_reserve(&united.entries, combination.sources[combination.count - 1].count):
+        raise MemoryError
+    for i in range(combination.count):
+        for index in range(combination.sources[i].count):
+            member = member_at(combination.sources[i], index)
+            member.score, hashed = or_zero(member.score), hash_of(member.string.ptr, member.string.size)
+            entry = bucket_entry(dict_bucket(&united.entries, hashed, &member.string)[0])
+            if entry != NULL:
+                member.score = aggregated(combination.aggregate, entry_score(entry), member.score)
+            elif united.entries.count < <uint32_t>INT_MAX:
+                entry = dict_add(&united.entries, hashed, &member.string, DOUBLE_BYTES)
+            if entry == NULL:
+                raise MemoryError
+            memcpy(entry_payload(entry), &member.score, DOUBLE_BYTES)
+    return united
+
+
+cdef int filter_scored(Combination* combination, bint intersects, Member* found) noexcept nogil:
+    """Find the members of the first source that are in all others or, unless it ``intersects``, in none. Return their number."""
     cdef int size = 0, i, index, there
-    for i in range(number):
-        for index in range(sources[i].count):
-            there = member_index(all, size, &sources[i].members[index].string) if i else -1
-            if there >= 0:
-                all[there].score = sum_of(all[there].score, sources[i].members[index].score)
-                continue
-            if size == MEMBERS_MAX_COUNT:
-                return -1
-            all[size] = sources[i].members[index]
-            size += 1
-    for i in range(size):
-        put_in_order(found, i, &all[i])
-    return size
-
-
-cdef int subtract(Source** sources, int number, Member* found) noexcept nogil:
-    """Compute the difference and return its size."""
-    cdef int size = 0, pos, index
-    for index in range(sources[0].count):
-        pos = 1
-        while pos < number and member_index(sources[pos].members, sources[pos].count, &sources[0].members[index].string) < 0:
-            pos += 1
-        if pos == number:
-            size = put_in_order(found, size, &sources[0].members[index])
-    return size
-
-
-cdef int intersect(Source** sources, int number, Member* found, int64_t maximum) noexcept nogil:
-    """Compute the intersection, up to a maximum size (0: no limit). Return its size."""
-    cdef int size = 0, pos, index, there
-    cdef Member one
-    for index in range(sources[0].count):
-        one = sources[0].members[index]
-        pos = 1
-        while pos < number:
-            there = member_index(sources[pos].members, sources[pos].count, &one.string)
-            if there < 0:
+    cdef Member other
+    for index in range(combination.sources[0].count):
+        found[size] = member_at(combination.sources[0], index)
+        found[size].score = or_zero(found[size].score)
+        for i in range(1, combination.count):
+            there = index_in(combination.sources[i], &found[size].string)
+            if (there >= 0) != intersects:
                 break
-            one.score = sum_of(one.score, sources[pos].members[there].score)
-            pos += 1
-        if pos == number:
-            size = put_in_order(found, size, &one)
-            if size == maximum:
+            if intersects:
+                other = member_at(combination.sources[i], there)
+                found[size].score = aggregated(combination.aggregate, found[size].score, other.score)
+        else:
+            size += 1
+            if size == combination.maximum:
                 break
     return size
 
@@ -209,6 +305,23 @@ cdef bint store_members(Engine engine, Argument* a, Member* members, int count) 
     return put_sorted_set(engine, &a[1], slot, hashed, &builder, NULL)
 
 
+cdef bint store_any_members(Engine engine, Argument* a, Member* members, int count) except -1:
+    """Like `store_members`, but the result may be large."""
+    cdef LargeSortedSet value
+    cdef int i
+    if store_members(engine, a, members, count):
+        return True
+    if not count or has_blocked_client(engine, &a[1]):
+        return False
+    value = LargeSortedSet()
+    if not dict_reserve(&value.entries, count):
+        raise MemoryError
+    for i in range(count):
+        put_score(value, &members[i].string, members[i].score)
+    set_object(engine.table, &a[1], slot_of(a[1].ptr, a[1].size), value, 0)
+    return True
+
+
 cdef bint put_sorted_set(
     Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, Record* modified
 ) except -1:
@@ -234,19 +347,39 @@ cdef bint store_range(Engine engine, Request* request, Argument* a, OutputBuffer
     cdef Span span
     cdef PackedReader value
     cdef bint reverse = False, with_scores = False
+    cdef Member* members
+    cdef ScorePosition spot
+    cdef ScoreItem* each
+    cdef int count, i
+    if request.count < 5 or not open_any_source(engine, request, 2, &source) or source.record == NULL:
+        return False
     # A set is a valid source for unions, but not here.
-    if request.count < 5 or not open_source(engine, request, 2, &source):
+    if not (source.has_scores if source.entries != NULL else open_record(source.record, ZSET_CODE, &value)):
         return False
-    if source.record == NULL or not open_record(source.record, ZSET_CODE, &value):
-        return False
-    ranked.members, ranked.count, ranked.order = source.members, source.count, NULL
+    ranked = Ranked(&source.members[0], source.count, NULL)
+    if source.entries != NULL:
+        ranked = (<LargeSortedSet>value_of(source.record)).ranked()
     if not read_range(request, a, 5, &ranked, &span, &reverse, &with_scores) or with_scores:
         return False
+    count = <int>(span.end - span.begin)
+    members = allocate_members(count)
+    if count and ranked.order != NULL:
+        spot = position_of_rank(ranked.order, span.begin)
+    for i in range(count):
+        if ranked.order == NULL:
+            members[i] = source.members[span.begin + i]
+        else:
+            each = next_item(ranked.order, &spot)
+            view_member(each.row, &members[i].string)
+            members[i].score = each.score
     use_source(engine, &source)
-    if not store_members(engine, a, &source.members[span.begin], <int>(span.end - span.begin)):
-        return False
+    try:
+        if not store_any_members(engine, a, members, count):
+            return False
+    finally:
+        free(members)
     engine.count_lookup(source.record)
-    add_number(out, c":", span.end - span.begin)
+    add_number(out, c":", count)
     return True
 
 

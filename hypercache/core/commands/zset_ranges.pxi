@@ -181,3 +181,21 @@ cdef int add_span(
         if with_scores:
             reply_score(engine, score, out)
     return 0
+
+
+cdef bint reply_random_scored(Engine engine, Request* request, Argument* a, Ranked* ranked, OutputBuffer* out) except -1:
+    """Run ``ZRANDMEMBER key [count [WITHSCORES]]`` without repetitions. Return False to fall back to Python."""
+    cdef bint with_scores = request.count == 4 and is_word(&a[3], b"WITHSCORES", 10)
+    cdef int64_t wanted = 1
+    cdef Span span
+    if request.count > 3 + with_scores or ranked.count > RANDOM_SOURCE_MAX_COUNT:
+        return False
+    if request.count > 2:
+        if not to_int64(a[2].ptr, a[2].size, &wanted) or not 0 <= wanted < RANDOM_MAX_COUNT:
+            return False
+        add_number(out, c"*", min(wanted, ranked.count) * (2 if with_scores and not engine.resp3 else 1))
+    for rank in random_positions(engine.core.server.rng, <int>ranked.count, wanted):
+        span.begin = rank
+        span.end = span.begin + 1
+        add_span(engine, ranked, &span, False, with_scores, engine.resp3, out)
+    return True

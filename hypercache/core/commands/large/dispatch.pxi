@@ -305,7 +305,7 @@ cdef int reply_random_entries(Engine engine, Request* request, Argument* a, Dict
         or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT
     ):
         return FALLBACK
-    positions = drawn(engine.core.server.rng, range(entries.count), wanted) if wanted else ()
+    positions = random_positions(engine.core.server.rng, <int>entries.count, wanted)
     add_number(out, c"*", len(positions) * (2 if paired and not engine.resp3 else 1))
     for index in positions:
         if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:

@@ -141,7 +141,7 @@ cdef int run_on_large_set(Engine engine, Request* request, Argument* a, LargeSet
         add_number(out, c":", entries.count)
         return UNCHANGED if count == 2 else FALLBACK
     if op == SMEMBERS:
-        if count != 2 or not value.has_non_integers:
+        if count != 2 or (not value.has_non_integers and value.is_intset(engine.core.server.packing)):
             return FALLBACK
         add_number(out, c"~" if engine.resp3 else c"*", entries.count)
         for index in range(entries.count):
@@ -176,7 +176,7 @@ cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet
     rng = engine.core.server.rng
     if request.count == 3:
         add_number(out, c"~" if engine.resp3 else c"*", min(wanted, <int64_t>entries.count))
-    for index in drawn(rng, range(entries.count), wanted) if request.count == 3 else (random_index(rng, <int>entries.count),):
+    for index in random_positions(rng, entries.count, wanted) if request.count == 3 else (random_index(rng, <int>entries.count),):
         taken.append(member_bytes(entries.ptr[<uint32_t>index]))
     for member in taken:
         view_bytes(member, &string)
@@ -197,12 +197,18 @@ cdef bint combine_large(
     cdef bint stores = op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE)
     cdef list sets = []
     cdef LargeSet value, result
+    cdef PackedReader packed
     cdef int64_t kept = 0
     for pos in range(count):
-        stored = None if found[pos].record == NULL else value_of(found[pos].record)
-        if stored is not None and type(stored) is not LargeSet and type(stored) is not Set:
+        if found[pos].record == NULL:
+            stored = LargeSet()
+        elif open_record(found[pos].record, SET_CODE, &packed):
+            stored = large_from_items(SET_CODE, packed.ptr, packed.end, packed.count)
+        else:
+            stored = value_of(found[pos].record)
+        if type(stored) is not LargeSet:
             return False
-        sets.append(stored if type(stored) is LargeSet else LargeSet(stored or ()))
+        sets.append(stored)
         if len(sets[pos]) < len(sets[smallest]):
             smallest = pos
     if op in (SUNION, SUNIONSTORE):
@@ -236,7 +242,7 @@ cdef bint combine_large(
     for pos in range(count):
         count_read(engine, &found[pos])
     if stores and result.entries.count:
-        engine.store.put(bytes_of(&a[1]), result)
+        set_object(engine.table, &a[1], slot_of(a[1].ptr, a[1].size), result, 0)
     elif stores:
         engine.store.delete(bytes_of(&a[1]))
     return True

@@ -255,17 +255,19 @@ cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSo
     cdef DictEntry* entry
     cdef Span span
     cdef Ranked ranked = value.ranked()
+    cdef int64_t rank
     if op in (ZSCORE, ZRANK, ZREVRANK):
-        if count != 3:
+        if not asks_for_one_member(request, a):
             return FALLBACK
         entry = dict_find(entries, &a[2])
         if entry == NULL:
-            engine.reply_nil(out)
-        elif op == ZSCORE:
-            reply_score(engine, entry_score(entry), out)
+            reply_member(engine, request, -1, 0, 0, out)
         else:
-            add_number(out, c":", rank_of(&value.ranks, entry) if op == ZRANK else entries.count - 1 - rank_of(&value.ranks, entry))
+            rank = 0 if op == ZSCORE else rank_of(&value.ranks, entry)
+            reply_member(engine, request, rank, ranked.count, entry_score(entry), out)
         return UNCHANGED
+    if op == ZRANDMEMBER:
+        return UNCHANGED if reply_random_scored(engine, request, a, &ranked, out) else FALLBACK
     if op == ZMSCORE:
         add_number(out, c"*", count - 2)
         for i in range(2, count):

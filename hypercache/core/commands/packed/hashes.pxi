@@ -62,7 +62,7 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder
             next_string(&value, &string)
             if not to_int64(string.ptr, string.size, &number):
                 return FALLBACK
-        if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
+        if sum_overflows(number, by):
             return FALLBACK
         string.ptr, string.size = digits, format_int64(number + by, digits)
         if put_field(builder, &a[2], &string) < 0:
@@ -151,7 +151,6 @@ cdef bint keep_deadlines(
     cdef const uint8_t* next = before.end + (1 if before.count // 2 < 16 else 3)
     cdef const uint8_t* deadline
     cdef uint8_t* to = <uint8_t*>builder.ptr + builder.size
-    cdef uint8_t* head = <uint8_t*>builder.ptr - (3 if builder.count < 16 else 5)
     if builder.size + count * SCORE_BYTES + EXPIRING_HEAD_BYTES > COMPACT_MAX_BYTES:
         return False
     to += put_count(to, count)
@@ -173,13 +172,19 @@ cdef bint keep_deadlines(
             memcpy(to, deadline, 9)
             to += 9
             expires = True
-    if not expires:
+    if expires:
+        finish_expiring(builder, to, whole)
+    else:
         finish(builder, HASH_CODE, whole)
-        return True
+    return True
+
+
+cdef inline void finish_expiring(PackedBuilder* builder, uint8_t* end, Argument* whole) noexcept nogil:
+    """Like `finish`, for a hash whose fields are followed by their deadlines up to ``end``."""
+    cdef uint8_t* head = <uint8_t*>builder.ptr - (3 if builder.count < 16 else 5)
     head[0], head[1] = EXPIRING_CODE, ARRAY | 2
     put_count(head + 2, builder.count)
-    whole.ptr, whole.size = <const char*>head, to - head
-    return True
+    whole.ptr, whole.size = <const char*>head, end - head
 
 
 cdef inline bint is_among(Argument* a, int count, Argument* field) noexcept nogil:

@@ -1,88 +1,9 @@
 # Commands on packed sorted sets.
 
-cdef extern from "Python.h":
-    # These are independent of the locale.
-    char* PyOS_double_to_string(double value, char format, int precision, int flags, int* kind) except NULL
-    double PyOS_string_to_double(const char* text, char** end, object overflow) except? -1.0
-
 cdef enum:
     MEMBERS_MAX_COUNT = 128
-    SCORE_MAX_BYTES = 40
 
 assert COMPACT_MAX_COUNT <= MEMBERS_MAX_COUNT
-
-# Below this, every integer is an exact double and is formatted with all its digits.
-cdef double INTEGRAL_SCORE_MAX = 1e15
-cdef double[16] TENS
-for _place in range(16):
-    TENS[_place] = 10.0**_place
-
-
-cdef inline bint is_integral(double score) noexcept nogil:
-    """Return whether a score is formatted as an integer."""
-    return (
-        -INTEGRAL_SCORE_MAX < score < INTEGRAL_SCORE_MAX and <double><int64_t>score == score and (score != 0 or not signbit(score))
-    )
-
-
-cdef int add_score(double score, OutputBuffer* out) except -1:
-    """Add a score as a bulk string."""
-    cdef char[NUMBER_MAX_BYTES] digits
-    cdef char* text
-    if is_integral(score):
-        return add_bulk(out, digits, format_int64(<int64_t>score, digits))
-    text = PyOS_double_to_string(score, c"g", 17, 0, NULL)
-    add_bulk(out, text, strlen(text))
-    PyMem_Free(text)
-    return 0
-
-
-cdef int reply_score(Engine engine, double score, OutputBuffer* out) except -1:
-    """Reply with a score: a bulk string in RESP2, a double in RESP3."""
-    cdef char* text
-    if not engine.resp3:
-        return add_score(score, out)
-    if is_integral(score):
-        return add_number(out, c",", <int64_t>score)
-    text = PyOS_double_to_string(score, c"g", 17, 0, NULL)
-    add(out, b",", 1)
-    add(out, text, strlen(text))
-    add(out, b"\r\n", 2)
-    PyMem_Free(text)
-    return 0
-
-
-cdef bint to_score(const char* text, size_t size, double* score) except -1:
-    """Parse a simple decimal number. Return False for any other form."""
-    cdef char[SCORE_MAX_BYTES] whole
-    cdef int64_t digits = 0
-    cdef int behind = 0, count = 0
-    cdef bint pointed = False, negative = size > 0 and text[0] == c"-"
-    cdef size_t pos
-    if size >= SCORE_MAX_BYTES:
-        return False
-    for pos in range(1 if negative else 0, size):
-        if text[pos] == c"." and not pointed:
-            pointed = True
-        elif c"0" <= text[pos] <= c"9":
-            count += 1
-            behind += pointed
-            if count <= 18:
-                digits = 10 * digits + (text[pos] - c"0")
-        else:
-            return False
-    if not count:
-        return False
-    if digits <= 1LL << 53 and count <= 18 and behind < 16:
-        # Both operands are exact, so the quotient is correctly rounded.
-        score[0] = <double>digits / TENS[behind]
-        if negative:
-            score[0] = -score[0]
-        return True
-    memcpy(whole, text, size)
-    whole[size] = 0
-    score[0] = PyOS_string_to_double(whole, NULL, OverflowError)
-    return True
 
 
 cdef int load_members(PackedReader* value, Member* members) noexcept nogil:
@@ -102,6 +23,22 @@ cdef int member_index(Member* members, int count, Argument* wanted) noexcept nog
         if is_same(&members[index].string, wanted):
             return index
     return -1
+
+
+cdef inline bint asks_for_one_member(Request* request, Argument* a) noexcept nogil:
+    """Return whether the arguments of ZSCORE, ZRANK or ZREVRANK are valid."""
+    return request.count == 3 or (request.count == 4 and request.op != ZSCORE and is_word(&a[3], b"WITHSCORE", 9))
+
+
+cdef int reply_member(Engine engine, Request* request, int64_t rank, int64_t size, double score, OutputBuffer* out) except -1:
+    """Reply to ZSCORE, ZRANK or ZREVRANK. The rank of a missing member is -1."""
+    if rank < 0:
+        return add(out, b"*-1\r\n", 5) if request.count == 4 and not engine.resp3 else engine.reply_nil(out)
+    if request.count == 4:
+        add(out, b"*2\r\n", 4)
+    if request.op != ZSCORE:
+        add_number(out, c":", rank if request.op == ZRANK else size - 1 - rank)
+    return reply_score(engine, score, out) if request.op == ZSCORE or request.count == 4 else 0
 
 
 cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
@@ -129,15 +66,12 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* 
             else:
                 reply_score(engine, members[index].score, out)
     elif op in (ZSCORE, ZRANK, ZREVRANK):
-        if count != 3:
+        if not asks_for_one_member(request, a):
             return False
         index = member_index(members, size, &a[2])
-        if index < 0:
-            engine.reply_nil(out)
-        elif op == ZSCORE:
-            reply_score(engine, members[index].score, out)
-        else:
-            add_number(out, c":", index if op == ZRANK else size - 1 - index)
+        reply_member(engine, request, index, size, 0 if index < 0 else members[index].score, out)
+    elif op == ZRANDMEMBER:
+        return reply_random_scored(engine, request, a, &ranked, out)
     elif op == ZCOUNT:
         if count != 4 or not by_score(&a[2], &a[3], &ranked, &span):
             return False
@@ -196,13 +130,14 @@ cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder
     size = load_members(&value, members)
     ranked.members, ranked.count, ranked.order = members, size, NULL
     if op in (ZPOPMIN, ZPOPMAX):
-        if count != 2:
+        result = 1
+        if count > 3 or (count == 3 and not (to_int64(a[2].ptr, a[2].size, &result) and result > 0)):
             return FALLBACK
-        span.begin = 0 if op == ZPOPMIN else size - 1
-        span.end = span.begin + 1
-        add(out, b"*2\r\n", 4)
-        add_bulk(out, members[span.begin].string.ptr, members[span.begin].string.size)
-        reply_score(engine, members[span.begin].score, out)
+        result = min(result, <int64_t>size)
+        span.begin = 0 if op == ZPOPMIN else size - result
+        span.end = span.begin + result
+        add_number(out, c"*", result if engine.resp3 and count == 3 else 2 * result)
+        add_span(engine, &ranked, &span, op == ZPOPMAX, True, engine.resp3 and count == 3, out)
     else:
         if count != 4:
             return FALLBACK

@@ -104,11 +104,11 @@ CHANCE: Final = (
 )
 
 
-def command(rng: random.Random, forms: str) -> list[bytes]:
+def command(rng: random.Random, forms: str, pools=POOLS) -> list[bytes]:
     """Return a random command."""
     words: list[bytes] = []
     for word in rng.choice(forms.split("|")).split():
-        given = POOLS[word](rng) if words and word in POOLS else word.encode()
+        given = pools[word](rng) if words and word in pools else word.encode()
         words += given if isinstance(given, list) else [given]
     return words
 
