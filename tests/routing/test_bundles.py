@@ -357,3 +357,12 @@ def test_large_requests_may_be_split_anywhere(served: ServedNode, seed: int) -> 
         served.event_loop.serve(0)
         received += caller.received()
     assert received == b"".join(OK + bulk(value) for value in values)
+
+
+@pytest.mark.parametrize("middle", ["ECHO", "GETDEL"], ids=["not forwarded", "write among reads"])
+def test_long_pipeline_loses_no_request_after_one_that_ends_its_batch(served: ServedNode, middle: str) -> None:
+    caller, key = served.call(), served.net.key_of(2)
+    caller.send(request("EXISTS", key) * 200 + request(middle, key) + request("EXISTS", key) * 200)
+    for _ in range(3):
+        served.turn()
+    assert caller.received() == integer(0) * 200 + (bulk(key) if middle == "ECHO" else b"$-1\r\n") + integer(0) * 200

@@ -586,8 +586,11 @@ cdef inline int fill_pending_batch(
             break
         reader.discard_complete()
         pos = 0
-        found = engine.read_batch(base, size, requests, &status)
-        found = count_batchable(engine, requests, found, pending.writes, are_gets)
+        end = engine.read_batch(base, size, requests, &status)
+        found = count_batchable(engine, requests, end, pending.writes, are_gets)
+        if found < end:
+            # Parsing on would skip the requests that were left out.
+            status = PARSE_INCOMPLETE
     return 0
 
 
