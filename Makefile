@@ -92,6 +92,7 @@ sanitized-core: $(VENV)/.installed-dev
 # MARKS selects tests as pytest's option -m does.
 WATCHED := tests/core tests/resp/execution/test_engine_parity.py tests/resp/execution/test_engine_eviction.py
 WATCHED += tests/resp/commands/types/test_large_collections.py tests/blocking/test_plugins.py tests/blocking/test_cost.py
+WATCHED += tests/resp/execution/test_compiled_settings.py
 WATCHED += tests/net/peers/test_fast_path.py tests/net/peers/test_fast_path_sockets.py tests/raft_driver/test_links_fast_path.py
 WATCHED += tests/replication/stream/test_change_sender.py tests/routing/test_bundles_over_links.py tests/routing/test_reply_barrier.py
 WATCHED += tests/net/tls/test_compiled.py tests/net/tls/test_transport.py tests/net/resp_server/test_close.py

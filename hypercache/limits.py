@@ -722,6 +722,14 @@ BARRIER_MAX_SECONDS: Final = 3.0
 BARRIER_CHECK_SECONDS: Final = 0.05
 # How long a command or reply waits for another member to confirm pub/sub messages. After that, later ones may overtake them.
 PUBLISH_ORDER_MAX_SECONDS: Final = 1.0
+# After this many subscription changes, a member requests waivers. Each early revocation doubles the number, up to the maximum.
+WAIVER_CHANGES_MIN_COUNT: Final = 64
+WAIVER_CHANGES_MAX_COUNT: Final = 16_384
+# How long commands wait for the end of a revoked waiver. After that they run, and may count too few or too many subscribers.
+WAIVER_END_MAX_SECONDS: Final = 0.25
+# Waived subscription changes are sent after this time, or when there are this many.
+WAIVED_CHANGES_SECONDS: Final = 0.1
+WAIVED_CHANGES_MAX_COUNT: Final = 1024
 # A node that has not run for this long confirms its view before it serves. No shorter silence makes others suspect it.
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it waits for a leader if it may serve without one, and how often it retries. Held commands time out later than that.

@@ -56,12 +56,13 @@ if TYPE_CHECKING:
     from hypercache.resp.execution.blocking import WaitQueues
     from hypercache.resp.execution.engine import Engine
     from hypercache.resp.execution.long_running import ScriptScheduler
+    from hypercache.resp.glob import Glob
     from hypercache.resp.lua.cache import Script, ScriptCache
     from hypercache.resp.lua.runner import Scripting, ScriptRun
     from hypercache.resp.parser import RequestParser
     from hypercache.resp.pubsub.channels import Channels
     from hypercache.resp.pubsub.remote import NoRemoteChannels
-    from hypercache.resp.pubsub.tracking import Trackers
+    from hypercache.resp.pubsub.tracking import Trackers, Tracking
     from hypercache.resp.session import Session
     from hypercache.resp.state.cluster import ClusterServices
     from hypercache.resp.state.stats import ServerStats
@@ -131,6 +132,8 @@ if TYPE_CHECKING:
     wait_queues: list[contracts.WaitQueuesLike[Store]] = [cast("WaitQueues", ...)]
     server_stats: list[contracts.ServerStatsLike[Command]] = [cast("ServerStats", ...)]
     remote_channels: list[contracts.RemoteChannelsLike] = [cast("ClusterPubSub", ...), cast("NoRemoteChannels", ...)]
+    tracking: list[contracts.TrackingLike] = [cast("Tracking", ...)]
+    globs: list[contracts.GlobLike] = [cast("Glob", ...)]
     channels: list[contracts.ChannelsLike[Session]] = [cast("Channels", ...)]
     trackers: list[contracts.TrackersLike] = [cast("Trackers", ...)]
     monitor: list[contracts.MonitorLike[Session]] = [cast("CommandMonitor", ...)]

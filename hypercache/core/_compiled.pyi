@@ -94,6 +94,9 @@ class Table:
     backed: bool
     importing: bool
     source_needs: int
+    event_classes: int
+    ttl_ms: int
+    overhead: int
     origin: contracts.OriginLike | None
     refresh_window_ms: int
     pinned: dict[bytes, int] | None
@@ -500,6 +503,12 @@ class DeferredReply:
 
 class ReplicaCount:
     def __call__(self, count: int) -> None: ...
+
+class GlobSet:
+    def __len__(self) -> int: ...
+    def add(self, glob: contracts.GlobLike) -> None: ...
+    def discard(self, pattern: bytes) -> None: ...
+    def matching(self, text: bytes) -> list[bytes]: ...
 
 class FanOut(Generic[_SessionT]):
     def forget(self, name: tuple[int, bytes] | None = None) -> None: ...

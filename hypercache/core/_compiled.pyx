@@ -12,6 +12,7 @@ from cpython.dict cimport PyDict_SetItem
 from cpython.mem cimport PyMem_Free
 from cpython.object cimport Py_TYPE, PyObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
+from cpython.set cimport PySet_GET_SIZE
 from libc.math cimport INFINITY, asin, cos, fabs, signbit, sin, sqrt
 from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, qsort, realloc
@@ -126,7 +127,12 @@ include "engine/wait.pxi"
 include "engine/sources.pxi"
 include "engine/tls.pxi"
 include "engine/event_loop.pxi"
+include "engine/glob_set.pxi"
 include "engine/pubsub.pxi"
+include "engine/default_ttl.pxi"
+include "engine/key_events.pxi"
+include "engine/permissions.pxi"
+include "engine/tracking.pxi"
 include "peers/histogram.pxi"
 include "peers/sender.pxi"
 include "peers/seals.pxi"

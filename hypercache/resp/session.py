@@ -148,8 +148,22 @@ class Session:
     @property
     def is_plain(self) -> bool:
         """Whether the session has no mode, apart from MULTI, that changes how commands run or reply."""
+        return self._has_default_modes and (self.tracking is None or self.tracking.is_plain)
+
+    @property
+    def has_only_tracked_reads(self) -> bool:
+        """Whether the only difference from a plain session is that the keys of its reads may have to be tracked."""
+        return self._has_default_modes and self.tracking is not None and self.tracking.only_records_reads
+
+    @property
+    def may_subscribe_plainly(self) -> bool:
+        """Whether subscription commands need nothing but their function."""
+        return self.reply_mode == REPLY_ON and self.trace is None and self.tracking is None and self.transaction is None
+
+    @property
+    def _has_default_modes(self) -> bool:
         plain = self.reply_mode == REPLY_ON and self.trace is None and not self.holds and not self.import_source
-        return plain and not self.no_touch and not self.in_subscriber_mode and (self.tracking is None or self.tracking.is_plain)
+        return plain and not self.no_touch and not (self.channels and self.resp == 2)
 
     @property
     def in_subscriber_mode(self) -> bool:

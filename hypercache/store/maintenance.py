@@ -215,11 +215,11 @@ def drop_expired(store: Store, key: bytes) -> bool:
         store.table.delete(key)
         _remember_expired(store, key, stamp)
     store.expired += 1
-    _notify_expired(store, key, stamp)
+    notify_expired(store, key, stamp)
     return True
 
 
-def _notify_expired(store: Store, key: bytes, stamp: int) -> None:
+def notify_expired(store: Store, key: bytes, stamp: int) -> None:
     """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
     if store.table.invalidated is not None:
         store.table.invalidated[key] = 0
@@ -264,7 +264,7 @@ def _expire_some(store: Store) -> tuple[int, int]:
     checked, dropped, expired = store.table.expire(_EXPIRY_STEP_COUNT, need_keys)
     for key, stamp in expired or ():
         _remember_expired(store, key, stamp)
-        _notify_expired(store, key, stamp)
+        notify_expired(store, key, stamp)
     store.expired += dropped
     return checked, dropped
 

@@ -80,7 +80,7 @@ class Awaited(Protocol):
 
 
 class Events(Protocol):
-    """Listener for keyspace events."""
+    """Listener for keyspace events. The core publishes the events itself if the listener has ``class_bits`` and ``may_publish``."""
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
         """Handle one event.
@@ -300,20 +300,27 @@ class Store:
         table, source = self.table, self._source
         table.logged, table.backed = self._log is not None, self._backing is not None
         table.source_needs, table.origin = getattr(source, "needs", 0), getattr(source, "origin", None)
-        # A source that does not declare what it acts on must see every command.
-        simple_reads = self._events is None and not table.logged and (source is None or table.source_needs > 0)
-        simple_writes = not self._ttl_ms and self._conflict_resolver is None
+        table.ttl_ms, table.event_classes = (
+            self._ttl_ms,
+            self._events.class_bits if hasattr(type(self._events), "class_bits") else 0,
+        )
+        # A listener or a source that does not declare what it acts on must see every command.
+        is_observed = self._events is not None and not table.event_classes
+        simple_reads = not is_observed and not table.logged and (source is None or table.source_needs > 0)
+        simple_writes = self._conflict_resolver is None
         is_immediate = self._expires_alone and self._guard is None and self._pressure is None and not table.backed
         table.direct = simple_reads and simple_writes and is_immediate
         table.readable = simple_reads and not simple_writes and is_immediate
-        # Python runs the commands, to publish their events, but the core still forwards those for other nodes.
-        table.notifies = self._events is not None and not table.logged and source is None and is_immediate
+        # Python runs the commands for such a listener, but the core still forwards those for other nodes.
+        table.notifies = is_observed and not table.logged and source is None and is_immediate
         table.guarded = simple_reads and simple_writes and self._guard is not None and (source is not None or not table.backed)
 
     @property
     def is_bare(self) -> bool:
         """Whether setting a string only writes the table and the `dirty` journal."""
-        return not self._ttl_ms and self._conflict_resolver is None and self._events is None and self.table.invalidated is None
+        events = self._events
+        is_silent = events is None or (self.table.event_classes != 0 and not events.may_publish("$n"))
+        return is_silent and self._conflict_resolver is None and self.table.invalidated is None
 
     @property
     def expires_alone(self) -> bool:
@@ -415,7 +422,9 @@ class Store:
 
     def used_bytes(self) -> int:
         """Return the store's approximate memory use, in bytes."""
-        return self.table.used_bytes + self.overhead_bytes() + (self.plugin_bytes() if self._plugin_bytes[0] else 0)
+        table = self.table
+        table.overhead = self.overhead_bytes() + (self.plugin_bytes() if self._plugin_bytes[0] else 0)
+        return table.used_bytes + table.overhead
 
     def plugin_bytes(self) -> int:
         """Return the approximate memory use of the store's plug-ins, in bytes.
@@ -912,6 +921,7 @@ class Store:
 
     evict_one = maintenance.evict_one
     shed_tombstones = maintenance.shed_tombstones
+    notify_expired = maintenance.notify_expired
     has_own_share = maintenance.has_own_share
     evict_among = maintenance.evict_among
     pin = maintenance.pin

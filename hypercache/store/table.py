@@ -148,7 +148,7 @@ class Table:
         self.owned: Sequence[int] | None = None
         self.tombstones: Any = None
         self.alone = self.direct = self.guarded = self.logged = self.readable = self.notifies = self.backed = self.importing = False
-        self.source_needs = self.refresh_window_ms = 0
+        self.source_needs = self.refresh_window_ms = self.event_classes = self.ttl_ms = self.overhead = 0
         self.origin: Any = None
         self.pinned: dict[bytes, int] | None = None
         self.hits = self.misses = self.expired = self.evicted = 0

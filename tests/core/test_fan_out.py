@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED
+from hypercache.resp.glob import Glob, GlobSet, new_glob_set
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, Channels
 
 if not COMPILED:
@@ -133,3 +134,18 @@ def test_publish_waits_if_the_delivery_backlog_is_large() -> None:
     while channels.clock.getDelayedCalls():
         channels.clock.advance(0.001)
     assert {each.received.count(b"message") for each in listeners} == {30}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_compiled_glob_set_matches_the_same_patterns_in_the_same_order(seed: int) -> None:
+    rng, sets = random.Random(seed), (GlobSet(), new_glob_set())
+    added = [b""]
+    for _ in range(500):
+        # The long prefix exceeds what the core matches itself.
+        prefix = rng.choice([b"", b"", b"a" * 300])
+        added.append(prefix + bytes(rng.choices(b"aab-]^**?[\\", k=rng.randrange(6))))
+        text, removed = prefix + bytes(rng.choices(b"aab-*\\", k=rng.randrange(4))), rng.choice(added)
+        for each in sets:
+            each.add(Glob(added[-1]))
+            each.discard(removed)
+        assert (sets[0].matching(text), len(sets[0])) == (sets[1].matching(text), len(sets[1]))

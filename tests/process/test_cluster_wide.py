@@ -65,6 +65,22 @@ def test_confirmed_subscription_gets_the_next_message(clients: list[redis.Redis]
                 assert other.execute_command(publish, channel, "x") == 0
 
 
+def test_subscription_after_many_others_gets_the_next_message(clients: list[redis.Redis]) -> None:
+    for number, one, other in rounds(clients):
+        with one.pubsub() as subscriber:
+            # Enough for waivers, unless the earlier tests have made them rare.
+            for job in range(300):
+                confirm(subscriber, "subscribe", f"job:{job}")
+                confirm(subscriber, "unsubscribe", f"job:{job}")
+            confirm(subscriber, "subscribe", "last")
+            if number % 2:
+                assert other.publish("last", "x") == 1
+            else:
+                assert other.eval("return redis.call('PUBLISH', 'last', 'x')", 1, KEYS[number]) == 1
+            assert subscriber.get_message(timeout=MESSAGE_SECONDS)["data"] == b"x"
+            confirm(subscriber, "unsubscribe", "last")
+
+
 @pytest.mark.parametrize("is_pipelined", [False, True])
 def test_messages_of_one_client_arrive_in_order(clients: list[redis.Redis], is_pipelined: bool) -> None:
     script = ("EVAL", "return redis.call('PUBLISH', 'order', ARGV[1])", 1)

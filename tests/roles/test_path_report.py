@@ -115,31 +115,27 @@ async def test_ssl_endpoint_is_reported(start, tmp_path):
 async def test_report_follows_changes_at_run_time(start):
     node, line = await start({})
     assert line == ALL
-    for name, value, normal, reason in (
-        ("notify-keyspace-events", "KEA", "", "keyspace notifications are on"),
-        ("slowlog-log-slower-than", "0", "10000", "observes every command"),
-    ):
-        await node.execute("CONFIG", "SET", name, value)
-        assert (await fallbacks(node))["commands"].endswith(reason)
-        await node.execute("CONFIG", "SET", name, normal)
-        assert await fallbacks(node) == {}
+    await node.execute("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    assert (await fallbacks(node))["commands"].endswith("observes every command")
+    await node.execute("CONFIG", "SET", "slowlog-log-slower-than", 100)
+    assert await fallbacks(node) == {}
     assert "compiled_scripts" not in node._running.paths.info()
     await node.execute("EVAL", "return 1", 0)
     assert node._running.paths.info()["compiled_scripts"] == "yes"
 
 
 @pytest_twisted.ensureDeferred
-async def test_keyspace_notifications_leave_forwarding_compiled(start):
+async def test_keyspace_notifications_leave_all_paths_compiled(start):
     node, _ = await start({})
     await node.execute("CONFIG", "SET", "notify-keyspace-events", "KEA")
-    assert list(await fallbacks(node)) == ["commands"]
+    assert await fallbacks(node) == {}
 
 
 @pytest_twisted.ensureDeferred
-async def test_default_ttl_leaves_forwarding_compiled(start):
+async def test_default_ttl_leaves_all_paths_compiled(start):
     node, _ = await start({})
     await node.execute("HYPERCACHE.STORE", "CREATE", "sessions", "TTL", 60)
-    assert await fallbacks(node) == {"commands": "writes to store sessions: it has a default TTL"}
+    assert await fallbacks(node) == {}
 
 
 @pytest_twisted.ensureDeferred

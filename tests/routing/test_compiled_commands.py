@@ -210,16 +210,15 @@ def test_storage_tier_sees_only_misses_and_writes_that_must_wait(in_python):
 
 
 @pytest.mark.parametrize(("name", "value"), [("ttl_ms", 5000), ("conflict_resolver", SimpleNamespace())])
-def test_reads_and_forwarding_stay_compiled_if_only_writes_need_python(in_python, name, value):
+def test_reads_and_forwarding_stay_compiled_whatever_writes_need(in_python, name, value):
     net = RouterNet(2)
     for node in net.nodes.values():
         node.store.dirty = {}
         setattr(node.store, name, value)
     client, own, remote = net.nodes[1].client(), net.key_of(1), net.key_of(2)
     assert client.raw(request("SET", remote, 2) + request("SET", own, 1)) == OK + OK
-    assert in_python == ["SET"]
     assert client.raw(request("GET", own) + request("GET", remote)) == bulk(b"1") + bulk(b"2")
-    assert in_python == ["SET"]
+    assert in_python == ([] if name == "ttl_ms" else ["SET"])
     assert client.run("PTTL", own) == (
         integer(-1) if name != "ttl_ms" else integer(net.nodes[1].store.deadline(own) - net.now_ms())
     )

@@ -88,6 +88,10 @@ class ClusterBarrier:
         """Whether there is any member to wait for."""
         return bool(self._links) or self._is_held()
 
+    def is_held(self) -> bool:
+        """Return whether this member may have lost its links unnoticed."""
+        return self._is_held()
+
     def hold_while(self, is_held: Callable[[], bool], changed: Listeners[...]) -> None:
         """Neither start nor end a round while this member may have lost its links unnoticed. ``changed`` reports when that ends."""
         self._is_held = is_held

@@ -3,7 +3,7 @@
 Each node sends its subscriber counts per channel and pattern to all other nodes. Messages therefore go only to nodes with
 subscribers, and PUBLISH can return the number of receivers. A node delivers a received message to its own clients and never
 forwards it. A subscription is confirmed to its client after a barrier (`hypercache.cluster.clients.barrier`), when all nodes know
-it.
+it, unless they have waived that (`hypercache.cluster.clients.waivers`).
 """
 
 from __future__ import annotations
@@ -12,10 +12,20 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.cluster.clients.publish_order import PublishOrder
-from hypercache.limits import SMALL_MESSAGE_BYTES
+from hypercache.cluster.clients.waivers import WAIVER, GrantedWaivers, HeldWaivers, Step
+from hypercache.limits import SMALL_MESSAGE_BYTES, WAIVED_CHANGES_MAX_COUNT, WAIVED_CHANGES_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.resp.glob import Glob
-from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, KEY_EVENT_PREFIXES, PATTERN, PREFIX, Channels, Name
+from hypercache.resp.glob import Glob, GlobSet, new_glob_set
+from hypercache.resp.pubsub.channels import (
+    AWAITED,
+    CHANNEL,
+    KEY_EVENT_PREFIXES,
+    PATTERN,
+    PREFIX,
+    Channels,
+    Name,
+    may_match_key_events,
+)
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
 
@@ -28,12 +38,14 @@ if TYPE_CHECKING:
 
     PrefixInterest = Callable[[PeerLink, bytes, int], None]
 
-_GLOBS_MAX_COUNT: Final = 10_000
 _INTEREST_HEAD_BYTES: Final = 9
 
 
 class ClusterPubSub:
-    """Exchanges subscriptions and published messages with other nodes."""
+    """Exchanges subscriptions and published messages with other nodes.
+
+    ``is_in_doubt`` returns whether this member may have lost its links unnoticed, and its waivers with them.
+    """
 
     def __init__(
         self,
@@ -42,6 +54,7 @@ class ClusterPubSub:
         *,
         on_prefix_interest: PrefixInterest,
         on_tracked_keys: Callable[[bytes], None],
+        is_in_doubt: Callable[[], bool] = bool,
     ) -> None:
         self._channels = channels
         self._clock = clock
@@ -49,15 +62,20 @@ class ClusterPubSub:
         # Remote subscriber counts by link and name. Patterns are also kept separately, because each is matched against every
         # channel.
         self._interests: dict[PeerLink, dict[Name, int]] = {}
-        self._patterns: dict[PeerLink, dict[bytes, int]] = {}
-        self._globs: dict[bytes, Glob] = {}
+        self._patterns: dict[PeerLink, GlobSet] = {}
         # Local subscriber counts that have changed and are not sent yet.
         self._changed: dict[Name, int] = {}
+        # Whether `flush` is scheduled for the end of this iteration, and for later.
+        self._flushes_soon = self._flushes_later = False
+        self._is_in_doubt = is_in_doubt
+        self._held = HeldWaivers(self._send_step)
+        self._granted = GrantedWaivers(clock, self._send_step, self._granted_changed)
+        self.refresh_counts = self._granted.revoke
         # Called with a link, a key prefix and the number of that node's clients that track the prefix.
         self._on_prefix_interest = on_prefix_interest
         self._on_tracked_keys = on_tracked_keys  # called with the changed keys that match a tracked prefix
         self.after_delivery = self._order.after_delivery
-        channels.remote = self
+        channels.remote, channels.may_have_remote_subscribers = self, False
 
     def handlers(self) -> list[object]:
         """Return the handlers for Publish and Interests messages."""
@@ -76,7 +94,9 @@ class ClusterPubSub:
         self._interests.pop(link, None)
         self._patterns.pop(link, None)
         self._order.link_down(link)
-        self._channels.forget()
+        self._held.link_down(link)
+        self._granted.on_end(link)
+        self._granted_changed()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Switch to another link to the same node."""
@@ -96,30 +116,78 @@ class ClusterPubSub:
 
     def _on_interests(self, link: PeerLink, message: Interests) -> None:
         names = self._interests.setdefault(link, {})
-        patterns = self._patterns.setdefault(link, {})
         for each in message.interests:
             if each.kind == PREFIX:
                 self._on_prefix_interest(link, each.name, each.listeners)
                 continue
+            if each.kind == WAIVER:
+                self._on_step(link, each.listeners)
+                continue
             name = each.kind, each.name
-            if (name in names) != bool(each.listeners):
-                self._channels.forget(name)
+            existed = name in names
             if each.listeners:
                 names[name] = each.listeners
             else:
                 names.pop(name, None)
-            if each.kind == PATTERN and each.listeners:
-                patterns[each.name] = each.listeners
-            elif each.kind == PATTERN:
-                patterns.pop(each.name, None)
+            if existed != bool(each.listeners):
+                if each.kind == PATTERN and each.listeners:
+                    self._patterns.setdefault(link, new_glob_set()).add(Glob(each.name))
+                elif each.kind == PATTERN:
+                    self._patterns[link].discard(each.name)
+                self._channels.forget(name)
+        self._channels.may_have_remote_subscribers = bool(self._granted.links) or any(self._interests.values())
+
+    # Waivers
+
+    def _on_step(self, link: PeerLink, step: int) -> None:
+        if step == Step.REQUEST:
+            self._granted.on_request(link)
+        elif step == Step.GRANT:
+            self._held.on_grant(link)
+        elif step == Step.REVOKE:
+            self._held.on_revoke(link)
+        elif step == Step.END:
+            self._granted.on_end(link)
+
+    def _send_step(self, link: PeerLink, step: Step) -> None:
+        self.flush()
+        if link.usable:
+            send_interests([link], [((WAIVER, b""), step)], _gather)
+            self._clock.callLater(0, self._write_gathered)
+
+    def _granted_changed(self) -> None:
+        self._channels.has_stale_counts = self._granted.holds_commands
+        self._channels.may_have_remote_subscribers = bool(self._granted.links) or any(self._interests.values())
+        self._channels.forget()
+
+    def _is_waived(self, link: PeerLink, kind: int, channel: bytes) -> bool:
+        """Return whether a node may have subscribers of a channel that it has not reported."""
+        return link in self._granted.links and not may_match_key_events((kind, channel))
 
     # `hypercache.resp.pubsub.remote.RemoteChannels`
 
-    def count_changed(self, name: Name, count: int) -> None:
-        """Send a local subscriber count at the end of this reactor iteration."""
-        if not self._changed:
-            self._clock.callLater(0, self.flush)
+    def count_changed(self, name: Name, count: int) -> bool:
+        """Send a local subscriber count at the end of this reactor iteration, or later if it is waived. Return whether it is."""
+        # Keyspace events cannot wait for the end of a waiver, so they rely on the reported names. Tracked prefixes do too.
+        may_waive = name[0] != PREFIX and not may_match_key_events(name)
+        is_waived = may_waive and self._held.count_change(self._interests) and not self._is_in_doubt()
         self._changed[name] = count
+        if not is_waived or len(self._changed) >= WAIVED_CHANGES_MAX_COUNT:
+            if not self._flushes_soon:
+                self._flushes_soon = True
+                self._clock.callLater(0, self._flush_due)
+        elif not self._flushes_later:
+            self._flushes_later = True
+            self._clock.callLater(WAIVED_CHANGES_SECONDS, self._flush_waived)
+        return is_waived
+
+    def _flush_due(self) -> None:
+        self._flushes_soon = False
+        self.flush()
+
+    def _flush_waived(self) -> None:
+        self._flushes_later = False
+        self.flush()
 
     def flush(self) -> None:
         """Send the subscriber counts that have changed."""
@@ -135,8 +203,11 @@ class ClusterPubSub:
                 link.conn.flush()
 
     def has_subscribers(self, kind: int, channel: bytes) -> bool:
-        """Return True if a message would reach another node."""
-        return any(self._count(link, kind, channel) for link in self._interests)
+        """Return True if a message must be sent to another node."""
+        return any(
+            self._is_waived(link, kind, channel) or (names and self._count(link, kind, channel))
+            for link, names in self._interests.items()
+        )
 
     def count(self, name: Name) -> int:
         """Return the number of a name's subscribers on other nodes."""
@@ -159,7 +230,12 @@ class ClusterPubSub:
         is_ordered = len(links) > 1 and not channel.startswith(KEY_EVENT_PREFIXES)
         for link in links:
             count = self._count(link, kind, channel)
-            if count and link.usable:
+            if self._granted.links and self._is_waived(link, kind, channel):
+                # The publisher did not wait for exact counts. Later messages need not go to nodes without subscribers.
+                self._granted.revoke()
+            elif not count:
+                continue
+            if link.usable:
                 link.send(Publish(kind, channel, message))
                 receivers += count
                 if is_ordered:
@@ -167,20 +243,15 @@ class ClusterPubSub:
         return receivers
 
     def _count(self, link: PeerLink, kind: int, channel: bytes) -> int:
-        count = self._interests[link].get((kind, channel), 0)
-        if kind == CHANNEL:
-            count += sum([number for pattern, number in self._patterns.get(link, {}).items() if self._matches(pattern, channel)])
+        names = self._interests[link]
+        count = names.get((kind, channel), 0)
+        if kind == CHANNEL and names:
+            if patterns := self._patterns.get(link):
+                for pattern in patterns.matching(channel):
+                    count += names[PATTERN, pattern]
             if not count and (alias := self._channels.alias_of(channel)):
                 return self._count(link, kind, alias)
         return count
-
-    def _matches(self, pattern: bytes, channel: bytes) -> bool:
-        glob = self._globs.get(pattern)
-        if glob is None:
-            if len(self._globs) > _GLOBS_MAX_COUNT:
-                self._globs.clear()
-            glob = self._globs[pattern] = Glob(pattern)
-        return glob.matches_all or bool(glob.matches(channel))
 
 
 def _send(link: PeerLink, message: Interests) -> None:

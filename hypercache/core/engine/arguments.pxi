@@ -13,6 +13,7 @@ cdef enum:
     SCRATCH_BYTES = 1 << 20
     EVICTIONS_MAX_COUNT = 64
     EVICTIONS_MIN_COUNT = 2
+    STORE_EVICTIONS_MAX_COUNT = 8
     RELEASED_COUNT = 64
     # In a full store, tombstones may use 1 / TOMBSTONES_SHARE of the memory (`hypercache.store.maintenance`).
     TOMBSTONES_SHARE = 4

@@ -37,12 +37,10 @@ cdef class Engine:
     cdef PendingBatch pending
     # On a quorum store, the plan under which `primaries` was looked up.
     cdef QuorumPlan quorum_plan
-    # The user's mask from `SharedState.allowed_by` and allowed key prefixes. `allows` is NULL for an unrestricted user.
+    # The user's mask from `SharedState.allowed_by` and allowed patterns. `allows` is NULL for an unrestricted user.
     cdef object permissions, grants, allowed
     cdef const uint8_t* allows
-    cdef const char* prefixes[PREFIXES_MAX_COUNT]
-    cdef size_t[PREFIXES_MAX_COUNT] prefix_sizes
-    cdef int prefixes_count
+    cdef GlobSet readable_keys, writable_keys, allowed_channels
     cdef RequestParser reader
     cdef Table table
     # The commands queued since MULTI; None outside a transaction or if Python has them.
@@ -58,6 +56,10 @@ cdef class Engine:
     cdef int large_reads_left
     # `relays`: the session qualifies for the fast path, but the router forwards all commands (a proxy).
     cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks, forwarded
+    # `greets`: the session's modes allow connection commands here. `follows`: it would be plain if its reads were not tracked.
+    cdef bint greets, follows
+    # The keys that such a client has read, until they are recorded (`tracking.pxi`); or None.
+    cdef list read_keys
     # On a proxy, whether GETs are simply forwarded too. Otherwise they go to Python, for its near cache or replica reads.
     cdef bint relays_gets
     # The sampler for tracing, or None; and how many of `runs` it has counted.
@@ -65,6 +67,8 @@ cdef class Engine:
     cdef int64_t sampled_runs
     # True while `run_and_flush` flushes the pending batch.
     cdef bint feeding
+    # True while a command runs for which memory was already ensured.
+    cdef bint has_memory
     cdef int64_t runs, last_ms
     cdef size_t replies_max
     cdef int last_op
@@ -254,7 +258,7 @@ cdef class Engine:
             self.add_python_replies(self.python_engine.feed(b"", now_ms), out)
         if self.finishing or self.must_stop():
             return 0
-        if (self.plain or self.relays) and self.router is not None and (
+        if (self.plain or self.relays or self.follows) and self.router is not None and (
             self.ring.view is not self.view or (self.handover is not None and self.handover.waiting is not self.waiting)
         ):
             self.refresh_owned_slots()
@@ -262,6 +266,8 @@ cdef class Engine:
             self.append_to_buffer(data, size)
             data, size = self.buffered, self.buffered_size
         used = self.run_all(data, size, out)
+        if self.follows:
+            add_invalidations(self, out)
         if not self.waits:
             self.end_writes()
         if self.sampler is not None:
@@ -383,7 +389,10 @@ cdef class Engine:
                         return reader.leave(requests[i].begin)
                     mine = self.runs_here(&requests[i])
                 stops = False
-                ran = run_in_core(self, &requests[i], found - i, out, &stops) if mine else 0
+                if mine and self.follows:
+                    ran = run_tracked(self, &requests[i], out, &stops)
+                else:
+                    ran = run_in_core(self, &requests[i], found - i, out, &stops) if mine else 0
                 if stops:
                     return reader.leave(requests[i + ran - 1].end)
                 if ran:
@@ -422,13 +431,14 @@ cdef class Engine:
             if self.owns == NULL or requests[pos].op != self.core.exec_op or not self.table.direct:
                 return False
             return start_remote_exec(self, base, size, requests, pos, found)
+        if self.gets_own_events():
+            return False
         if self.table.direct:
             if requests[pos].op == self.core.wait_op or requests[pos].op == self.core.copied_op:
                 return start_replica_count(self, &requests[pos])
             if self.owns == NULL or not is_remote(self, &requests[pos]):
                 return False
             return start_pending_batch(self, base, size, requests, pos, found)
-        # A subscriber's own events must precede the reply, which only Python ensures.
         if self.table.readable or (self.table.notifies and not self.listens):
             if self.owns == NULL or not needs_forwarding(self, requests, pos, found):
                 return False
@@ -468,7 +478,7 @@ cdef class Engine:
                 not self.core.paused
                 and self.sampler is None
                 and self.core.entries[PING] is not None
-                and (self.allows == NULL or self.allows[PING] == 1)
+                and (self.allows == NULL or self.allows[PING] == ALLOWED)
             ):
                 reader.restart(begin + 6)
                 self.core.ran[self.core.ran_count] = self.last_op = PING
@@ -504,6 +514,7 @@ cdef class Engine:
 
     cdef int run_in_python(self, list requests, size_t size, OutputBuffer* out) except -1:
         """Run requests in the Python engine."""
+        record_read_keys(self)
         self.note()
         if self.queue is not None:
             move_transaction_to_python(self)
@@ -553,10 +564,13 @@ cdef class Engine:
         self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
         transaction = session.transaction
         self.queue = <Transaction>transaction if type(transaction) is Transaction else None
-        self.plain = self.authenticated and session.is_plain and transaction is self.queue
+        self.greets = session.is_plain and transaction is self.queue
+        self.plain = self.authenticated and self.greets
+        self.follows = self.tracks and self.authenticated and transaction is None and session.has_only_tracked_reads
         if self.router is not None:
             self.relays = self.plain and self.router.relays
             self.plain = self.plain and not self.relays
+            self.follows = self.follows and not self.router.relays
             self.relays_gets = self.relays and (<ForwardQueue>self.router.forward_queue).reads is not None
             self.ring, self.handover = self.router.ownership_inputs
         return self.refresh_store()
@@ -578,20 +592,13 @@ cdef class Engine:
 
     cdef int refresh_grants(self, grants) except -1:
         """Cache what the client's user may run without a check in Python."""
-        cdef bytes prefix
-        cdef int i
         self.grants = grants
         self.allows = NULL
         if grants is None:
             return 0
         self.allowed = self.core.allowed_by(grants)
         self.allows = <const uint8_t*>PyBytes_AS_STRING(self.allowed)
-        # The pointers stay valid while `grants` is referenced.
-        self.prefixes_count = min(len(grants.prefixes), PREFIXES_MAX_COUNT)
-        for i in range(self.prefixes_count):
-            prefix = grants.prefixes[i]
-            self.prefixes[i] = PyBytes_AS_STRING(prefix)
-            self.prefix_sizes[i] = PyBytes_GET_SIZE(prefix)
+        self.readable_keys, self.writable_keys, self.allowed_channels = grants.readable_keys, grants.writable_keys, grants.channels
         return 0
 
     cdef inline int refresh_owned_slots(self) except -1:
@@ -712,8 +719,25 @@ cdef class Engine:
         cdef Argument* arguments
         cdef uint32_t slot
         cdef int pos
-        if request.op < 0 or not self.plain or self.core.paused or not self.uses_table(request.op):
-            if self.relays and request.op >= 0 and self.table.direct and not self.core.paused:
+        if request.op < 0 or self.core.paused:
+            return False
+        if self.core.counts_subscribers[request.op] and self.core.fan_out.has_stale_counts:
+            return False
+        if self.core.subscribes[request.op]:
+            return (
+                self.authenticated
+                and not self.forwarded
+                and (self.allows == NULL or self.is_permitted(request))
+                and self.session.may_subscribe_plainly
+            )
+        if self.core.is_connection[request.op] and self.queue is None:
+            return (
+                (self.greets or self.follows)
+                and (self.authenticated or self.core.logs_in[request.op])
+                and (self.allows == NULL or self.is_permitted(request))
+            )
+        if not (self.plain or (self.follows and may_run_tracked(self.core, request.op))) or not self.uses_table(request.op):
+            if self.relays and self.table.direct:
                 # A proxy only queues transactions and runs WAIT.
                 return self.queue is not None or (
                     request.op in (self.core.multi_op, self.core.wait_op) and (self.allows == NULL or self.is_permitted(request))
@@ -722,8 +746,7 @@ cdef class Engine:
                 request.op == self.core.publish_op
                 and self.plain
                 and self.queue is None
-                and not self.core.paused
-                and self.allows == NULL
+                and (self.allows == NULL or self.is_permitted(request))
             )
         if self.queue is not None:
             return True
@@ -760,35 +783,23 @@ cdef class Engine:
 
     cdef inline bint uses_table(self, int op) noexcept:
         """Return whether a command needs nothing of the store but its table."""
-        return self.table.direct or (self.table.readable and self.core.only_reads[op])
+        return (self.table.direct or (self.table.readable and self.core.only_reads[op])) and not self.gets_own_events()
 
-    cdef inline bint is_permitted(self, Request* request) noexcept:
+    cdef inline bint gets_own_events(self) noexcept:
+        """Return whether the client may get events of its own commands. They must precede the reply, which only Python ensures."""
+        return self.listens and self.table.event_classes != 0 and PySet_GET_SIZE(self.core.fan_out.key_event_names) > 0
+
+    cdef inline bint is_permitted(self, Request* request) except -1:
         """Return True if the user is certainly allowed to run a command."""
         return self.permits(request, &self.reader.arguments[request.first])
 
-    cdef inline bint permits(self, Request* request, Argument* a) noexcept:
+    cdef inline bint permits(self, Request* request, Argument* a) except -1:
         """Like `is_permitted`, for a command whose arguments another engine has, such as that of a script."""
-        cdef int i = 1, last = 1, step = 1
-        cdef int64_t keys = 0
-        if self.allows[request.op] != IF_PREFIXED:
-            return self.allows[request.op]
-        if self.core.runs_scripts[request.op]:
-            if request.count < 3 or not to_int64(a[2].ptr, a[2].size, &keys) or not 0 <= keys <= request.count - 3:
-                return False
-            i, last = 3, 2 + <int>keys
-        elif family_of(request.op) == FAMILY_MULTI_KEY:
-            last = request.count - 1
-            step = 2 if key_layout(request.op) == KEYS_PAIRS else 1
-        while i <= last and i < request.count and self.is_prefixed(&a[i]):
-            i += step
-        return i > last
-
-    cdef inline bint is_prefixed(self, Argument* key) noexcept:
-        cdef int i
-        for i in range(self.prefixes_count):
-            if key.size >= self.prefix_sizes[i] and not memcmp(key.ptr, self.prefixes[i], self.prefix_sizes[i]):
-                return True
-        return False
+        if self.allows[request.op] == IF_KEYS_MATCH:
+            return has_allowed_keys(self, request, a)
+        if self.allows[request.op] == IF_CHANNEL_MATCHES:
+            return request.count == 3 and self.allowed_channels.matches_any(&a[1])
+        return self.allows[request.op]
 
     # Commands
 
@@ -801,6 +812,8 @@ cdef class Engine:
         if (
             function is None
             or not core.minimum[op] <= request.count <= core.maximum[op]
+            # If it finds nothing, it runs again in the Python engine, and would publish `keymiss` twice.
+            or (core.blocks[op] and subscribed_events(self) & KEY_MISS_EVENTS)
             or (core.grows[op] and not self.ensure_memory())
         ):
             return False
@@ -825,7 +838,10 @@ cdef class Engine:
             reply = core.explain(session, core.entries[op], failure)
         if op == core.select_op:
             self.refresh_store()
-        elif core.changes_session[op]:
+        elif core.logs_in[op] and self.authenticated and not self.listens and session.account.permissions is self.permissions:
+            self.resp3 = session.resp == 3
+        elif core.changes_session[op] and not (core.subscribes[op] and self.listens and not self.resp3 and session.channels):
+            # Nothing that is cached changes while a RESP2 connection stays in subscriber mode.
             self.refresh_cached_state()
         now = monotonic_ns()
         took = max(<int64_t>0, now - core.since_ns)
@@ -878,10 +894,19 @@ cdef class Engine:
     cdef inline bint execute(self, Request* request, OutputBuffer* out) except -1:
         """Run a compiled command. Return False, with nothing changed, to fall back to Python."""
         cdef size_t before = out.size + self.large_bytes
-        if not self.dispatch(request, out):
+        cdef int64_t began = monotonic_ns() if self.core.slow_ns < TIMED_MAX_NS else 0
+        if not (dispatch_with_events(self, request, out) if self.table.event_classes else dispatch_with_ttl(self, request, out)):
             return False
+        if began:
+            self.note_if_slow(request, monotonic_ns() - began)
         self.note_if_large(request, out.size + self.large_bytes - before)
         return True
+
+    cdef int note_if_slow(self, Request* request, int64_t took) except -1:
+        if took >= self.core.slow_ns:
+            self.session.last_ms = max(self.session.last_ms, self.last_ms)
+            self.core.server.monitor.note_slow(self.session, self.list_of(request), took // 1000)
+        return 0
 
     cdef bint dispatch(self, Request* request, OutputBuffer* out) except -1:
         """The part of `execute` that depends on the command."""
@@ -947,7 +972,7 @@ cdef class Engine:
         if table.leased_slots is not None and self.core.writes[request.op] and table.is_leased(key, request.slot):
             return False
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
-            if table.importing:
+            if table.importing or table.event_classes & EXPIRED_EVENTS:
                 return False
             if table.invalidated is not None or table.guarded or table.readable or (table.dirty is not None and not table.alone):
                 return False
@@ -1007,8 +1032,8 @@ cdef class Engine:
 
     cdef bint ensure_memory_slow(self) except -1:
         """The slow path of `ensure_memory`."""
-        if self.scripted:
-            # Memory was checked when the script began, and its keys must not be evicted while it runs.
+        if self.scripted or self.has_memory:
+            # Memory was checked when the script or command began, and its keys must not be evicted while it runs.
             return True
         return self.evict_to_fit()
 
@@ -1017,7 +1042,9 @@ cdef class Engine:
         cdef Table table = self.table
         cdef int64_t before
         cdef int tries, gone
-        if table.limit or table.backed:
+        if exceeds_limit(table) and self.evict_to_store_limit() and not must_evict(self):
+            return True
+        if exceeds_limit(table) or table.backed:
             table = None
         elif table.bytes_used != memory.used:
             # With several stores, `Keyspace` chooses the one to evict from.
@@ -1033,7 +1060,7 @@ cdef class Engine:
                 if not (table.has_cleanup() and table.release(RELEASED_COUNT)) and not (
                     table is self.table and self.shed_tombstones()
                 ):
-                    gone = evict(table)
+                    gone = evict_with_events(self, table)
                     if not gone:
                         break
                     table.evictions_left -= gone
@@ -1048,6 +1075,23 @@ cdef class Engine:
                     return True
             memory.minimum, memory.ahead = memory.used, 0
         return self.core.keyspace.make_room(self.session.store)
+
+    cdef bint evict_to_store_limit(self) except -1:
+        """Evict a few keys for the store's own limit. Return whether it is met; otherwise `Keyspace.make_room` must continue."""
+        cdef Table table = self.table
+        cdef Memory memory = self.core.memory
+        cdef Py_ssize_t before
+        for _ in range(STORE_EVICTIONS_MAX_COUNT):
+            before = memory.overhead
+            if not table.policy or table.backed or table.has_cleanup() or has_excess_tombstones(table):
+                return False
+            if not evict_with_events(self, table):
+                return False
+            # The new tombstones.
+            table.overhead += memory.overhead - before
+            if not exceeds_limit(table):
+                return True
+        return False
 
     cdef inline bint shed_tombstones(self) except -1:
         """Drop some tombstones if they use too much memory. Return whether any were dropped."""

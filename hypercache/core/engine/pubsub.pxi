@@ -36,19 +36,27 @@ cdef class Subscribers:
     """The subscribers of one channel or pattern, shared with `hypercache.resp.pubsub.channels.Channels`."""
 
     cdef dict listeners
+    # The encoded start of their messages, up to the channel.
+    cdef bytes head
     # Its index in `FanOut.due` (-1 if it has no buffered messages), and its first and last message.
     cdef int number, first, last
 
-    def __cinit__(self, dict listeners):
+    def __cinit__(self, int kind, bytes name, dict listeners):
         self.listeners = listeners
+        if kind == PATTERN_KIND:
+            self.head = b"*4\r\n$8\r\npmessage\r\n$%d\r\n%b\r\n" % (len(name), name)
+        else:
+            self.head = b"*3\r\n$8\r\nsmessage\r\n" if kind == SHARD_KIND else b"*3\r\n$7\r\nmessage\r\n"
         self.number = -1
 
 
 @cython.final
 cdef class Route:
-    """The subscriber sets that match a channel, each with its encoded message prefix."""
+    """The subscriber sets that match a channel, and whether other nodes have subscribers."""
 
-    cdef list subscriber_sets, heads
+    cdef list subscriber_sets
+    # For a channel with an alias, the encoded start of each set's messages, including the channel. Otherwise None.
+    cdef list heads
     cdef bint elsewhere
 
 
@@ -82,6 +90,13 @@ cdef class FanOut:
     cdef object channels
     # Keyed by (kind, name).
     cdef dict routes, subscriber_sets
+    # Shared with `channels`.
+    cdef dict subscribers
+    cdef GlobSet patterns
+    cdef set key_event_names
+    cdef bint has_stale_counts
+    # The `EventChannels` by store name.
+    cdef dict event_channels
     cdef list due
     cdef OutputBuffer buffer
     cdef BufferedMessage[FAN_OUT_MAX_COUNT] messages
@@ -96,6 +111,8 @@ cdef class FanOut:
 
     def __cinit__(self, channels):
         self.channels = channels
+        self.subscribers, self.patterns, self.key_event_names = channels.subscribers, channels.patterns, channels.key_event_names
+        self.event_channels, self.has_stale_counts = {}, channels.has_stale_counts
         self.routes = {}
         self.subscriber_sets = {}
         self.due = []
@@ -110,6 +127,9 @@ cdef class FanOut:
 
         None stands for any number of names.
         """
+        if name is None:
+            self.event_channels.clear()
+            self.has_stale_counts = self.channels.has_stale_counts
         if name is None or name[0] == PATTERN_KIND:
             self.routes.clear()
         else:
@@ -118,41 +138,62 @@ cdef class FanOut:
 
     def publish(self, int kind, bytes channel not None, bytes message not None):
         """Publish to this node's subscribers. Return their number."""
-        return self.buffer_message(self.route_to(kind, channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+        return self.buffer_message(self.route_to(kind, channel), channel, PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+
+    cdef Py_ssize_t send(self, Route route, int kind, bytes channel, Argument* message) except -1:
+        """Publish to the subscribers on all nodes. Return their number."""
+        cdef Py_ssize_t receivers = self.buffer_message(route, channel, message.ptr, message.size)
+        return receivers + self.channels.remote.publish(kind, channel, bytes_of(message)) if route.elsewhere else receivers
 
     cdef Route route_to(self, int kind, bytes channel):
         cdef tuple name = (kind, channel)
         cdef Route route = <Route>self.routes.get(name)
-        cdef Subscribers subscribers
         if route is not None:
             return route
-        route = Route()
-        route.subscriber_sets, route.heads = [], []
-        route.elsewhere = self.channels.remote.has_subscribers(kind, channel)
-        for each, listeners, head in self.channels.subscribers_of(kind, channel):
-            subscribers = self.subscriber_sets.get(each)
-            if subscribers is None:
-                subscribers = self.subscriber_sets[each] = Subscribers(listeners)
-            route.subscriber_sets.append(subscribers)
-            route.heads.append(head)
+        route = self.find_route(kind, channel, channel.startswith(b"__key"))
         if len(self.routes) >= ROUTES_MAX_COUNT:
             self.routes.clear()
         if PyBytes_GET_SIZE(channel) <= ROUTED_NAME_MAX_BYTES:
             self.routes[name] = route
         return route
 
-    cdef Py_ssize_t buffer_message(self, Route route, const char* text, size_t size) except -1:
-        cdef Py_ssize_t receivers = 0
+    cdef Route find_route(self, int kind, bytes channel, bint may_have_alias):
+        """Find a channel's subscribers (`hypercache.resp.pubsub.channels.Channels.subscribers_of`)."""
+        cdef Route route = Route.__new__(Route)
+        cdef tuple name = (kind, channel)
+        route.elsewhere = self.channels.may_have_remote_subscribers and self.channels.remote.has_subscribers(kind, channel)
+        if may_have_alias and kind == CHANNEL_KIND and self.channels.alias_of(channel):
+            found = self.channels.subscribers_of(kind, channel)
+            route.subscriber_sets, route.heads = [self.subscribers_to(each[0]) for each in found], [each[2] for each in found]
+            return route
+        route.subscriber_sets = [self.subscribers_to(name)] if name in self.subscribers else []
+        if kind == CHANNEL_KIND and self.patterns.globs:
+            for pattern in self.patterns.matching(channel):
+                route.subscriber_sets.append(self.subscribers_to((PATTERN_KIND, pattern)))
+        return route
+
+    cdef Subscribers subscribers_to(self, tuple name):
+        subscribers = self.subscriber_sets.get(name)
+        if subscribers is None:
+            subscribers = self.subscriber_sets[name] = Subscribers(name[0], name[1], self.subscribers[name])
+        return subscribers
+
+    cdef Py_ssize_t buffer_message(self, Route route, bytes channel, const char* text, size_t size) except -1:
+        cdef Py_ssize_t receivers = 0, index
         cdef Subscribers subscribers
         cdef bytes head
         cdef BufferedMessage* message
-        for subscribers, head in zip(route.subscriber_sets, route.heads):
+        for index in range(len(route.subscriber_sets)):
+            subscribers = route.subscriber_sets[index]
+            head = subscribers.head if route.heads is None else route.heads[index]
             receivers += len(subscribers.listeners)
             if self.count == FAN_OUT_MAX_COUNT or self.buffer.size >= FAN_OUT_MAX_BYTES:
                 self.flush()
             message = &self.messages[self.count]
             message.offset, message.next = self.buffer.size, -1
             add(&self.buffer, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
+            if route.heads is None:
+                add_bulk(&self.buffer, PyBytes_AS_STRING(channel), PyBytes_GET_SIZE(channel))
             add_bulk(&self.buffer, text, size)
             message.size = self.buffer.size - message.offset
             if subscribers.number < 0:
@@ -353,16 +394,10 @@ cdef inline bint may_publish(Engine engine, Request* request, Argument* a) noexc
 cdef bint publish(Engine engine, int kind, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run PUBLISH or SPUBLISH. Return False to fall back to Python."""
     cdef FanOut fan_out = engine.core.fan_out
-    cdef Route route
-    cdef Py_ssize_t receivers
     if not may_publish(engine, request, a):
         return False
     channel = engine.reader.bytes_of(&a[1])
-    route = fan_out.route_to(kind, channel)
-    receivers = fan_out.buffer_message(route, a[2].ptr, a[2].size)
-    if route.elsewhere:
-        receivers += fan_out.channels.remote.publish(kind, channel, engine.reader.bytes_of(&a[2]))
-    add_number(out, c":", receivers)
+    add_number(out, c":", fan_out.send(fan_out.route_to(kind, channel), kind, channel, &a[2]))
     return True
 
 

@@ -11,13 +11,18 @@ cdef enum:
     FALLBACK_MAX_COUNT = 4096
     SPARE_MAX_BYTES = 1 << 22
     DURATIONS_COUNT = 20
-    IF_PREFIXED = 2
-    PREFIXES_MAX_COUNT = 8
+    # With a slow log threshold below this, each compiled command is timed.
+    TIMED_MAX_NS = 1000000
     # Bits of `SharedState.write_marks`.
     MAY_WRITE = 1
     IS_WRITE = 2
     # In `Engine.write_marks` only: there were writes, and `Engine.position` covers them.
     HAS_WRITTEN = 4
+
+# The commands that concern only their connection, so that they run here whatever store is selected and wherever it is served.
+cdef frozenset CONNECTION_COMMANDS = frozenset(
+    "ping echo select hello auth client|id client|getname client|setname client|setinfo client|capa client|no-evict".split()
+)
 
 
 cdef class EventLoop
@@ -30,6 +35,7 @@ cdef class LuaRuntime
 cdef class ScriptBatch
 cdef class Transaction
 cdef class FanOut
+cdef class GlobSet
 
 
 @cython.final
@@ -80,6 +86,13 @@ cdef class SharedState:
     cdef bint[COMMANDS_MAX_COUNT] grows, writes, deletes, sees_queues, has_one_key, blocks, in_scripts
     # Whether it only reads its keys, and whether it may access keys that its arguments do not name.
     cdef bint[COMMANDS_MAX_COUNT] only_reads, reaches_keys
+    cdef bint[COMMANDS_MAX_COUNT] has_keys, is_readonly
+    # Whether it is one of `CONNECTION_COMMANDS`, and whether it may authenticate.
+    cdef bint[COMMANDS_MAX_COUNT] is_connection, logs_in
+    # Whether it changes subscriptions, and `hypercache.resp.pubsub.commands.counts_subscribers`.
+    cdef bint[COMMANDS_MAX_COUNT] subscribes, counts_subscribers
+    # The `EventRule` of each write, or None.
+    cdef list event_rules
     # `Command.needs`, and the items of `Command.options`.
     cdef int[COMMANDS_MAX_COUNT] needs
     cdef list need_options
@@ -133,6 +146,7 @@ cdef class SharedState:
         self.entries = [None] * COMMANDS_MAX_COUNT
         self.functions = [None] * COMMANDS_MAX_COUNT
         self.subcommand_ops = [None] * COMMANDS_MAX_COUNT
+        self.event_rules = [None] * COMMANDS_MAX_COUNT
         self.need_options = [()] * COMMANDS_MAX_COUNT
         self.scratch = <char*>malloc(SCRATCH_BYTES)
         if self.scratch == NULL:
@@ -245,7 +259,14 @@ cdef class SharedState:
         self.may_publish[op] = entry.may_publish
         is_write = self.writes[op] or entry.runs_script or entry.name == "exec"
         self.write_marks[op] = 0 if "readonly" in entry.flags else MAY_WRITE | (IS_WRITE if is_write else 0)
-        self.reaches_keys[op] = entry.reaches is not None
+        self.has_keys[op], self.reaches_keys[op] = entry.has_keys, entry.reaches is not None
+        self.is_readonly[op] = "readonly" in entry.flags
+        self.is_connection[op] = entry.built_in and entry.name in CONNECTION_COMMANDS
+        self.logs_in[op] = self.is_connection[op] and "no_auth" in entry.flags
+        self.subscribes[op] = entry.built_in and entry.channels not in ("", "publish")
+        is_pubsub = entry.group == "pubsub" and not self.subscribes[op]
+        self.counts_subscribers[op] = entry.may_publish or entry.name == "exec" or is_pubsub
+        self.event_rules[op] = event_rule_of(entry.name) if self.writes[op] else None
         self.needs[op] = entry.needs
         self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])
         self.wants_feature[op] = entry.wants is not None
@@ -292,19 +313,9 @@ cdef class SharedState:
         return 0
 
     def allowed_by(self, grants):
-        """Return a permission by opcode: 1 if allowed, `IF_PREFIXED` if the keys decide, 0 if Python must check."""
-        cdef int op
+        """Return the condition under which a user may run each command (`permission_for`), by opcode."""
         if grants.mask is None:
-            mask = bytearray(COMMANDS_MAX_COUNT)
-            for op, entry in enumerate(self.entries):
-                if entry is None or entry.channels:
-                    continue
-                if entry.name in grants.free:
-                    mask[op] = 1
-                elif entry.name in grants.prefixed and entry.reaches is None:
-                    if self.has_one_key[op] or self.runs_scripts[op] or family_of(op) == FAMILY_MULTI_KEY:
-                        mask[op] = IF_PREFIXED
-            grants.mask = bytes(mask)
+            grants.mask = bytes([0 if entry is None else permission_for(self, op, grants) for op, entry in enumerate(self.entries)])
         return grants.mask
 
     def settle(self):

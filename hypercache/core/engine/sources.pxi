@@ -89,7 +89,12 @@ cdef inline bint has_memory_limit(Engine engine) noexcept:
 cdef inline bint must_evict(Engine engine) noexcept:
     """Return whether a write may evict before it runs."""
     cdef Py_ssize_t bound = engine.core.memory.bound
-    return engine.table.limit != 0 or (bound != 0 and engine.core.memory.used + engine.core.memory.overhead > bound)
+    return exceeds_limit(engine.table) or (bound != 0 and engine.core.memory.used + engine.core.memory.overhead > bound)
+
+
+cdef inline bint exceeds_limit(Table table) noexcept:
+    """Return whether a store may exceed its own memory limit. With a storage tier, only Python can tell."""
+    return table.limit != 0 and (table.backed or table.bytes_used + table.overhead > table.limit)
 
 
 cdef bint runs_without_source(Engine engine, Request* request) except -1:

@@ -182,7 +182,7 @@ cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
         store = (
             handler.store_of_non_member(conn.peer, conn.store, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
         )
-        if store is None or type(store.table) is not Table or not (<Table>store.table).direct:
+        if store is None or type(store.table) is not Table or not (<Table>store.table).direct or store.events is not None:
             return False
         conn.table = store.table
     elif not is_named(conn.store, <const uint8_t*>name.ptr, name.size):

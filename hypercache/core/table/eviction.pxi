@@ -165,6 +165,8 @@ cdef int evict_victim(Table table, Victim* found) except -1:
     cdef Py_ssize_t before
     table.expired += expired
     table.evicted += not expired
+    if table.victims is not None:
+        table.victims.append((key_of(record), stamp_from(record.clock, origin_of(record, table.own)) if expired else None))
     if expired and table.invalidated is not None:
         table.invalidated[key_of(record)] = 0
     if table.dirty is None:

@@ -100,9 +100,11 @@ cdef class Table:
     cdef object leases
     cdef bytearray leased_slots
     cdef public bint alone, direct, guarded, logged, readable, notifies, backed, importing, counts_uses
-    cdef public int source_needs
+    cdef public int source_needs, event_classes
     cdef public object origin
-    cdef public int64_t refresh_window_ms
+    cdef public int64_t refresh_window_ms, ttl_ms
+    # While evictions have keyspace events: each removed key, with its stamp if it had expired. Otherwise None.
+    cdef list victims
     cdef public dict pinned
     # Number of open snapshots. While there are any, objects must not be changed in place.
     cdef public int copies
@@ -110,7 +112,8 @@ cdef class Table:
     cdef public int policy, samples
     # Evictions until `Keyspace` compares the stores again; positive only for the store that it chose.
     cdef public int64_t evictions_left
-    cdef public Py_ssize_t limit
+    # The store's memory limit, and its use in addition to the records when that was last measured.
+    cdef public Py_ssize_t limit, overhead
     cdef S3Fifo s3fifo
 
     def __cinit__(self, origin, rng, Memory memory=None):
@@ -901,8 +904,10 @@ cdef class Table:
     cdef inline int set(
         self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind, bint modifies
     ) except -1:
-        """Write an inline value with a new stamp and mark the key dirty."""
+        """Write an inline value with a new stamp and mark the key dirty. Without a deadline, the default TTL applies."""
         self.clock += 1
+        if self.ttl_ms and not deadline:
+            deadline = self.now + self.ttl_ms
         if not deadline and self.overwrite(key, value, kind, slot, hashed):
             return self.note_set(key, slot, False)
         return self.note_set(

@@ -10,12 +10,12 @@ import msgspec
 from hypercache.resp.acl.catalogue import Catalogue, concerns_all_stores
 from hypercache.resp.acl.rules import ALL, EVERYTHING, READ, WRITE, Selector, User
 from hypercache.resp.arguments import is_integer
-from hypercache.resp.glob import Glob
+from hypercache.resp.glob import Glob, GlobSet, new_glob_set
 from hypercache.resp.metadata.traits import READS_STORE, SELECTS_STORE
 from hypercache.resp.placement import key_positions
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from hypercache.resp.contracts import KeyspaceLike
     from hypercache.resp.table import Command
@@ -27,6 +27,7 @@ CHANNEL: Final = "channel"
 AUTH: Final = "auth"
 
 _KEYLESS: Final = frozenset(("ping",))
+_PUBLISHING: Final = frozenset(("publish", "spublish"))
 _PREFIX: Final = re.compile(rb"[^*?\[\\]*\*", re.DOTALL)
 _OPEN_ENDED: Final = re.compile(rb"(?:\\.|[^\\\[])*\*", re.DOTALL)
 """Patterns that end with a wildcard. If one matches a prefix, it matches every key with that prefix."""
@@ -92,15 +93,32 @@ class Denial(msgspec.Struct, frozen=True):
 class Grants:
     """The commands that the compiled engine may run for a user in one store, without a call of `Permissions.denial`."""
 
-    __slots__ = ("free", "mask", "prefixed", "prefixes")
+    __slots__ = ("all_channels", "channels", "free", "mask", "prefixed", "prefixes", "publishing", "readable_keys", "writable_keys")
 
     def __init__(self, selectors: Sequence[_CompiledSelector]) -> None:
-        self.mask: bytes | None = None  # the core's encoding of `prefixed` and `free`; built lazily
+        self.mask: bytes | None = None  # the core's encoding of the command sets; built lazily
         # Commands that are allowed with any arguments.
         self.free = frozenset[str]().union(*(each.local if each.has_all_keys else each.local & _KEYLESS for each in selectors))
-        first = next((each for each in selectors if each.prefixes), None)
+        first = next((each for each in selectors if each.key_patterns), None)
+        keys = () if first is None else first.key_patterns
         self.prefixes = () if first is None else first.prefixes
-        self.prefixed = frozenset[str]() if first is None else first.local  # allowed if all their keys have one of `prefixes`
+        # Commands that are allowed if all their keys are writable, or readable for a read.
+        self.prefixed = frozenset[str]() if first is None else first.local
+        self.readable_keys = _glob_set(pattern for pattern, mode in keys if mode & READ)
+        self.writable_keys = _glob_set(pattern for pattern, mode in keys if mode == ALL)
+        # Commands that are allowed on any channel.
+        self.all_channels = frozenset[str]().union(*(each.local for each in selectors if each.has_all_channels))
+        first = next((each for each in selectors if each.channel_patterns and each.local & _PUBLISHING), None)
+        # Commands that are allowed on one of `channels`.
+        self.publishing = frozenset[str]() if first is None else first.local & _PUBLISHING
+        self.channels = _glob_set(() if first is None else first.channel_patterns)
+
+
+def _glob_set(patterns: Iterable[bytes]) -> GlobSet:
+    found = new_glob_set()
+    for pattern in patterns:
+        found.add(Glob(pattern))
+    return found
 
 
 class Permissions:
@@ -162,7 +180,8 @@ class _CompiledSelector:
         "_keyspace",
         "_names",
         "_open_ended",
-        "_patterns",
+        "channel_patterns",
+        "key_patterns",
         "local",
         "prefixes",
         "reads_all",
@@ -175,12 +194,13 @@ class _CompiledSelector:
         # The allowed commands whose database check depends only on the selected store.
         self.local = commands.names if selector.databases is None else commands.names - catalogue.cross_store
         self.prefixes = tuple(pattern[:-1] for pattern, mode in selector.keys if mode == ALL and _PREFIX.fullmatch(pattern))
+        self.key_patterns = selector.keys
+        self.channel_patterns = selector.channels
         # None means unrestricted.
         self._databases = None if selector.databases is None else frozenset(selector.databases)
         self._keys = None if selector.all_keys else [(Glob(pattern).matches, mode) for pattern, mode in selector.keys]
         self._channels = None if selector.all_channels else [Glob(pattern).matches for pattern in selector.channels]
         self._open_ended = [_OPEN_ENDED.fullmatch(pattern) is not None for pattern, _ in selector.keys]
-        self._patterns = selector.channels
         self._all_read_write = all(mode == ALL for _, mode in selector.keys)
         self.reads_all = selector.all_keys or any(pattern == b"*" and mode & READ for pattern, mode in selector.keys)
 
@@ -188,6 +208,11 @@ class _CompiledSelector:
     def has_all_keys(self) -> bool:
         """Whether the selector allows any access to any key."""
         return self._keys is None
+
+    @property
+    def has_all_channels(self) -> bool:
+        """Whether the selector allows any channel and pattern."""
+        return self._channels is None
 
     def covers(self, prefix: bytes, needed: int) -> bool:
         """Return whether the selector grants a permission for all keys with a prefix."""
@@ -256,7 +281,7 @@ class _CompiledSelector:
         """Return True if the channel or pattern is allowed. Patterns are compared literally."""
         if self._channels is None:
             return True
-        return channel in self._patterns if is_pattern else any(matches(channel) for matches in self._channels)
+        return channel in self.channel_patterns if is_pattern else any(matches(channel) for matches in self._channels)
 
 
 def _uses_selected_store(entry: Command) -> bool:

@@ -299,6 +299,8 @@ def _must_close(session: Session) -> bool:
 def _password_matches(user: User, password: bytes) -> bool:
     if not user.enabled:
         return False
-    given = hashed(password)
+    given, matches = hashed(password), user.nopass
     # Compare all hashes, so that timing does not reveal which one matched.
-    return user.nopass or sum([hmac.compare_digest(given, each) for each in user.passwords]) > 0
+    for each in user.passwords:
+        matches |= hmac.compare_digest(given, each)
+    return matches

@@ -386,7 +386,7 @@ class Engine(Executor):
         return False
 
     def _await_switch(self) -> None:
-        """Let the first stalled command wait until its stores are unsharded. It then runs from the start."""
+        """Let the first stalled command wait for what `_switch_for` has found. It then runs from the start."""
         start, self._switch = self._switch, None
         entry = self._table.resolve(self.stalled_requests[0])
         assert start is not None

@@ -20,6 +20,7 @@ from hypercache.resp.metadata.traits import (
     SELECTS_STORE,
 )
 from hypercache.resp.placement import key_positions, only_slot
+from hypercache.resp.pubsub.commands import counts_subscribers
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.resp.stats.tracing import UNTRACED
@@ -67,7 +68,7 @@ class Executor:
         self._replies: list[bytes] = []
         # The next command, if it must go to a Raft log or the router.
         self._head: Command | None = None
-        # Starts the wait of the next command, if it needs a store to be unsharded first.
+        # Starts the wait of the next command, if it needs a store to be unsharded or subscribers to be counted first.
         self._switch: Callable[[Callable[[str | None], None]], None] | None = None
         # Mask of the selected store's slots that run locally; None if all do.
         self._owned: Sequence[int] | None = None
@@ -131,7 +132,7 @@ class Executor:
         assert isinstance(entry, Command)
         if self._session.server.halts and self._must_wait(entry, request):
             return None
-        if entry.may_span:
+        if entry.may_span or self._session.server.channels.has_stale_counts:
             self._switch = self._switch_for(entry, request)
             if self._switch is not None:
                 return None
@@ -152,9 +153,11 @@ class Executor:
         return reply
 
     def _switch_for(self, entry: Command, request: list[bytes]) -> Callable[[Callable[[str | None], None]], None] | None:
-        """Return the function that starts a command's wait for an unsharded store, or None if it may run now."""
-        auto = self._session.server.auto_sharding
-        return None if auto is None else auto.delay(self._session, entry, request)
+        """Return the function that starts a command's wait for an unsharded store or for subscriber counts; None if it may run."""
+        auto, channels = self._session.server.auto_sharding, self._session.server.channels
+        if channels.has_stale_counts and counts_subscribers(entry):
+            return lambda resume: channels.remote.refresh_counts(partial(resume, None))
+        return None if auto is None or not entry.may_span else auto.delay(self._session, entry, request)
 
     def _run_later(
         self, entry: Command, request: list[bytes]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.listeners import Listeners
-from hypercache.resp.glob import Glob
+from hypercache.resp.glob import Glob, literal_prefix, new_glob_set
 from hypercache.resp.pubsub.remote import NoRemoteChannels, RemoteChannels
 from hypercache.resp.replies import bulk
 from hypercache.resp.sentinel_events import is_event
@@ -39,16 +39,28 @@ def subscription_reply(resp: int, kind: int, what: bytes, name: bytes, count: in
     return b"%b3\r\n%b%b:%d\r\n" % (b"*" if resp == 2 else b">", bulk(_PREFIXES[kind] + what), name, count)
 
 
+def may_match_key_events(name: Name) -> bool:
+    """Return whether a subscription may get keyspace events."""
+    if name[0] != PATTERN:
+        return name[0] == CHANNEL and name[1].startswith(KEY_EVENT_PREFIXES)
+    prefix = literal_prefix(name[1])
+    return any(each.startswith(prefix[: len(each)]) for each in KEY_EVENT_PREFIXES)
+
+
 class Channels:
     """A node's subscriptions."""
 
     def __init__(self, clock: IReactorTime | None = None, alias_of: Callable[[bytes], bytes | None] = lambda channel: None) -> None:
         self.clock = clock  # the reactor; if None, messages are sent immediately
         self.fan_out: Any = None  # batches the messages of one reactor iteration (`hypercache.core`); optional
-        self._subscribers: dict[Name, dict[Session, None]] = {}
-        self._globs: dict[bytes, Glob] = {}
+        self.subscribers: dict[Name, dict[Session, None]] = {}
+        self.patterns = new_glob_set()
+        # The names with subscribers on any node that may match the channel of a keyspace event.
+        self.key_event_names: set[Name] = set()
         self._counts = [0, 0, 0]  # number of subscribed names per kind
         self.remote: RemoteChannels = NoRemoteChannels()
+        self.may_have_remote_subscribers = True  # `remote` clears it while it knows of none
+        self.has_stale_counts = False  # whether commands that count subscribers must wait for `remote.refresh_counts`
         # The number of messages sent to other nodes that must stay in order, and whether some may not have arrived yet.
         self.sent_count = 0
         self.is_unconfirmed = False
@@ -59,39 +71,39 @@ class Channels:
         self.key_ready: Listeners[[str, bytes, str, str]] = Listeners()
 
     def __bool__(self) -> bool:
-        return bool(self._subscribers) or bool(list(self.remote.names()))
+        return bool(self.subscribers) or bool(list(self.remote.names()))
 
-    def listen(self, session: Session, name: Name) -> None:
-        """Subscribe a session."""
+    def listen(self, session: Session, name: Name) -> bool:
+        """Subscribe a session. Return whether the confirmation must wait until the other nodes know."""
         self.flush(session)
-        subscribers = self._subscribers.get(name)
+        subscribers = self.subscribers.get(name)
         if subscribers is None:
             if name[0] == PATTERN:
-                self._globs[name[1]] = Glob(name[1])
-            subscribers = self._subscribers[name] = {}
+                self.patterns.add(Glob(name[1]))
+            subscribers = self.subscribers[name] = {}
             self._counts[name[0]] += 1
             self.forget(name)
         elif session in subscribers:
-            return
+            return False
         subscribers[session] = session.channels[name] = None
         session.listens[name[0]] += 1
-        self.remote.count_changed(name, len(subscribers))
+        return not self.remote.count_changed(name, len(subscribers))
 
-    def leave(self, session: Session, name: Name) -> None:
-        """Unsubscribe a session."""
+    def leave(self, session: Session, name: Name) -> bool:
+        """Unsubscribe a session. The result is as for `listen`."""
         self.flush(session)
         if name not in session.channels:
-            return
-        subscribers = self._subscribers[name]
+            return False
+        subscribers = self.subscribers[name]
         del subscribers[session], session.channels[name]
         session.listens[name[0]] -= 1
         if not subscribers:
-            del self._subscribers[name]
+            del self.subscribers[name]
             self._counts[name[0]] -= 1
             if name[0] == PATTERN:
-                del self._globs[name[1]]
+                self.patterns.discard(name[1])
             self.forget(name)
-        self.remote.count_changed(name, len(subscribers))
+        return not self.remote.count_changed(name, len(subscribers))
 
     def leave_all(self, session: Session) -> None:
         """Remove all subscriptions of a closed session."""
@@ -138,14 +150,13 @@ class Channels:
     def _subscribers_of(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
         content = bulk(channel)
         found = []
-        subscribers = self._subscribers.get((kind, channel))
+        subscribers = self.subscribers.get((kind, channel))
         if subscribers:
             found.append(((kind, channel), subscribers, b"*3\r\n" + bulk(_PREFIXES[kind] + b"message") + content))
         if kind == CHANNEL:
-            for pattern, glob in self._globs.items():
-                if glob.matches_all or glob.matches(channel):
-                    name = PATTERN, pattern
-                    found.append((name, self._subscribers[name], b"*4\r\n" + bulk(b"pmessage") + bulk(pattern) + content))
+            for pattern in self.patterns.matching(channel):
+                name = PATTERN, pattern
+                found.append((name, self.subscribers[name], b"*4\r\n" + bulk(b"pmessage") + bulk(pattern) + content))
         return found
 
     def flush(self, session: Session) -> None:
@@ -154,7 +165,13 @@ class Channels:
             self.fan_out.flush(session)
 
     def forget(self, name: Name | None = None) -> None:
-        """Invalidate the cached subscribers of a name, or of all names."""
+        """Invalidate the cached subscribers of a name, or of all names. Call it after the change."""
+        if name is None or may_match_key_events(name):
+            for each in list(self.key_event_names) if name is None else (name,):
+                if each in self.subscribers or self.remote.count(each):
+                    self.key_event_names.add(each)
+                else:
+                    self.key_event_names.discard(each)
         if self.fan_out is not None:
             self.fan_out.forget(name)
             if name is not None and name[1].startswith(KEY_EVENT_PREFIXES):
@@ -165,11 +182,11 @@ class Channels:
 
     def counts(self) -> Mapping[Name, int]:
         """Return the local subscriber count of each name."""
-        return {name: len(subscribers) for name, subscribers in self._subscribers.items()}
+        return {name: len(subscribers) for name, subscribers in self.subscribers.items()}
 
     def count(self, name: Name, *, here: bool = False) -> int:
         """Return the subscriber count of a name, cluster-wide or only on this node."""
-        return len(self._subscribers.get(name, ())) + (0 if here else self.remote.count(name))
+        return len(self.subscribers.get(name, ())) + (0 if here else self.remote.count(name))
 
     def count_of(self, kind: int) -> int:
         """Return the number of names of a kind that have local subscribers."""
@@ -177,4 +194,4 @@ class Channels:
 
     def names(self, kind: int, *, here: bool = False) -> list[bytes]:
         """Return the subscribed names of a kind, cluster-wide or only on this node."""
-        return list({name: None for of, name in (*self._subscribers, *(() if here else self.remote.names())) if of == kind})
+        return list({name: None for of, name in (*self.subscribers, *(() if here else self.remote.names())) if of == kind})

@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 from hypercache.errors import CommandError
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.glob import Glob
-from hypercache.resp.metadata.traits import ALLOW_SUBSCRIBED, COUNTS_AS_WRITE, DISCOVERY, MAY_PUBLISH
+from hypercache.resp.metadata.traits import ALLOW_SUBSCRIBED, COUNTS_AS_WRITE, DISCOVERY, MAY_PUBLISH, RUNS_TRANSACTION
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, subscription_reply
 from hypercache.resp.replies import array, bulk, bulks, integer, nil
 from hypercache.resp.sentinel_events import RESERVED_CHANNEL
@@ -20,12 +20,12 @@ _GROUP: Final = "pubsub"
 _FLAGS: Final = "pubsub noscript loading stale"
 
 
-def _confirm(session: Session, count_before: int, parts: list[bytes]) -> bytes | None:
+def _confirm(session: Session, parts: list[bytes], *, waits: bool) -> bytes | None:
     """Send (un)subscribe confirmations once all nodes know. They are push messages, so CLIENT REPLY does not suppress them.
 
-    A command that has changed no subscription needs no barrier. Its reply still follows the confirmations of earlier commands.
+    Unless the command ``waits``, it needs no barrier. Its reply still follows the confirmations of earlier commands.
     """
-    reply = b"".join(parts) if len(session.channels) == count_before else confirmed(session, b"".join(parts))
+    reply = confirmed(session, b"".join(parts)) if waits else b"".join(parts)
     if reply is None or session.reply_mode == REPLY_ON:
         return reply
     session.push(reply)
@@ -39,11 +39,11 @@ def _count(session: Session, kind: int) -> int:
 
 def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
     def subscribe(session: Session, args: list[bytes]) -> bytes | None:
-        replies, count_before = [], len(session.channels)
+        replies, waits = [], False
         for channel in args[1:]:
-            session.server.channels.listen(session, (kind, channel))
+            waits |= session.server.channels.listen(session, (kind, channel))
             replies.append(subscription_reply(session.resp, kind, b"subscribe", bulk(channel), _count(session, kind)))
-        return _confirm(session, count_before, replies)
+        return _confirm(session, replies, waits=waits)
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     channels: Literal["patterns", "subscribe"] = "patterns" if kind == PATTERN else "subscribe"
@@ -53,13 +53,13 @@ def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: A
 def _unsubscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
     def unsubscribe(session: Session, args: list[bytes]) -> bytes | None:
         named = args[1:] or [each for of, each in session.channels if of == kind]
-        replies, count_before = [], len(session.channels)
+        replies, waits = [], False
         for channel in named:
-            session.server.channels.leave(session, (kind, channel))
+            waits |= session.server.channels.leave(session, (kind, channel))
             replies.append(subscription_reply(session.resp, kind, b"unsubscribe", bulk(channel), _count(session, kind)))
         if not named:
             replies.append(subscription_reply(session.resp, kind, b"unsubscribe", nil(session.resp), _count(session, kind)))
-        return _confirm(session, count_before, replies)
+        return _confirm(session, replies, waits=waits)
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave", **more)(unsubscribe)
@@ -72,6 +72,7 @@ subscribe = _subscribe_command(
     "Listens for messages published to channels.",
     syntax="channel...",
     complexity="O(N) for N channels",
+    direct="reload",
     traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 psubscribe = _subscribe_command(
@@ -80,6 +81,7 @@ psubscribe = _subscribe_command(
     "2.0.0",
     "Listens for messages published to channels that match patterns.",
     syntax="pattern={~pattern}...",
+    direct="reload",
     complexity="O(N) for N patterns",
     traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
@@ -99,6 +101,7 @@ unsubscribe = _unsubscribe_command(
     "Stops listening to messages posted to channels.",
     syntax="[channel...]",
     complexity="O(N) for N channels",
+    direct="reload",
     traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
 punsubscribe = _unsubscribe_command(
@@ -107,6 +110,7 @@ punsubscribe = _unsubscribe_command(
     "2.0.0",
     "Stops listening to messages posted to channels that match patterns.",
     syntax="[~pattern...]",
+    direct="reload",
     complexity="O(N) for N patterns",
     traits={ALLOW_SUBSCRIBED, DISCOVERY},
 )
@@ -119,6 +123,11 @@ sunsubscribe = _unsubscribe_command(
     complexity="O(N) for N channels",
     traits={ALLOW_SUBSCRIBED},
 )
+
+
+def counts_subscribers(entry: Command) -> bool:
+    """Return whether a command's result may depend on the subscribers of other nodes."""
+    return entry.may_publish or RUNS_TRANSACTION in entry.traits or (entry.group == _GROUP and ALLOW_SUBSCRIBED not in entry.traits)
 
 
 _command = partial(command, group=_GROUP)

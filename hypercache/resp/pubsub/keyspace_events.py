@@ -65,13 +65,22 @@ class KeyspaceEvents:
         self._chosen = enabled = parse_event_classes(classes)
         self._keyspace.events = self if enabled & {"K", "E"} else None
 
+    @property
+    def class_bits(self) -> int:
+        """The enabled event classes for the compiled core, one bit each."""
+        return sum(1 << _CLASSES.index(each) for each in self._chosen)
+
+    def may_publish(self, families: str) -> bool:
+        """Return whether an event of one of these classes may reach a subscriber on any node."""
+        return bool(self._channels.key_event_names) and not self._chosen.isdisjoint(families)
+
     def is_enabled(self, family: str) -> bool:
         """Return whether an event class is enabled."""
         return family in self._chosen
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
         """Publish an event if its class is enabled."""
-        if family not in self._chosen:
+        if family not in self._chosen or not self._channels.key_event_names:
             return
         index = self._keyspace.index_of(store)
         db = (store.name if index < 0 else str(index)).encode()

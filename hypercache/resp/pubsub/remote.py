@@ -11,8 +11,11 @@ if TYPE_CHECKING:
 class RemoteChannels(Protocol):
     """The subscribers on other nodes (`hypercache.cluster.clients.pubsub`). A name is a kind and a channel or pattern."""
 
-    def count_changed(self, name: tuple[int, bytes], count: int) -> None:
-        """Report the new number of a name's local subscribers."""
+    def count_changed(self, name: tuple[int, bytes], count: int) -> bool:
+        """Report the new number of a name's local subscribers. Return True if the other nodes act as if they knew it already."""
+
+    def refresh_counts(self, done: Callable[[], None]) -> None:
+        """Call ``done`` later, when the counts of the other nodes' subscribers are exact (`Channels.has_stale_counts`)."""
 
     def publish(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish a message on the other nodes and return their number of receivers."""
@@ -36,8 +39,13 @@ class RemoteChannels(Protocol):
 class NoRemoteChannels:
     """The `RemoteChannels` of an engine without a cluster."""
 
-    def count_changed(self, name: tuple[int, bytes], count: int) -> None:
-        """Do nothing."""
+    def count_changed(self, name: tuple[int, bytes], count: int) -> bool:
+        """Return False."""
+        return False
+
+    def refresh_counts(self, done: Callable[[], None]) -> None:
+        """Call ``done`` at once."""
+        done()
 
     def publish(self, kind: int, channel: bytes, message: bytes) -> int:
         """Return 0."""

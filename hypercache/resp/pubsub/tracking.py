@@ -85,6 +85,11 @@ class Tracking:
         return self.mode == "bcast" and not self.noloop
 
     @property
+    def only_records_reads(self) -> bool:
+        """Whether the client's commands need no other tracking work than `reads`."""
+        return self.mode != "bcast" and not (self.noloop or self.caching)
+
+    @property
     def remembers(self) -> bool:
         """Whether the keys read by the next command are tracked."""
         if self.mode == "bcast":

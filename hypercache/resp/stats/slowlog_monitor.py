@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.run_as import unwrap_request
-from hypercache.resp.metadata.traits import RUNS_TRANSACTION
+from hypercache.resp.metadata.traits import RUNS_TRANSACTION, SKIP_SLOWLOG
 from hypercache.resp.replies import OK, array, bulk, bulks, integer
 from hypercache.resp.stats.latency import Latencies
 from hypercache.resp.table import command, container
@@ -29,8 +29,8 @@ _SLOW_MICROSECONDS: Final = 10_000
 _LARGE_BYTES: Final = 1 << 20
 _NEVER: Final = 1 << 62
 _REDACTED: Final = b"(redacted)"
-_CORE_MAX_MICROSECONDS: Final = 1000
-"""With a threshold below this, commands run by the compiled core may count as slow."""
+_CORE_MAX_MICROSECONDS: Final = 10
+"""With a threshold below this, even the commands that the compiled core never times, such as MULTI, may count as slow."""
 
 _ESCAPED: Final = {
     ord("\n"): b"\\n",
@@ -175,9 +175,10 @@ class CommandMonitor:
 
     def note_slow(self, session: Session, request: list[bytes], microseconds: int) -> None:
         """Record a slow command."""
-        threshold_ms = self.latencies.threshold_ms
+        threshold_ms, entry = self.latencies.threshold_ms, self._server.table.resolve(request)
+        if entry is not None and SKIP_SLOWLOG in entry.traits:
+            return
         if threshold_ms and microseconds >= threshold_ms * 1000:
-            entry = self._server.table.resolve(request)
             event = "fast-command" if entry is not None and "fast" in entry.flags else "command"
             self.latencies.note(event, session.last_ms // 1000, microseconds // 1000)
         self.slow.add(session, request, microseconds)

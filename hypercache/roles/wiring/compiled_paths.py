@@ -110,9 +110,8 @@ def _commands(server: ServerContext, *, to_forward: bool = False) -> Iterator[st
 def _store_feature(store: Store) -> str:
     """Name what a store needs Python for."""
     features = (
-        (store.events is not None, "keyspace notifications are on"),
+        (store.events is not None and not store.table.event_classes, "a listener observes its keyspace events"),
         (store.conflict_resolver is not None, "it has a conflict resolver"),
-        (store.ttl_ms, "it has a default TTL"),
         (store.source is not None, "it has a source of missing keys"),
     )
     return next((text for is_used, text in features if is_used), "it is not ready yet")

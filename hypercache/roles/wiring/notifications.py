@@ -26,7 +26,13 @@ def connect_notifications(
 ) -> RemoteTracking:
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the receiver of the invalidations."""
     tracking = RemoteTracking(server.trackers)
-    pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.on_tracked_keys)
+    pubsub = ClusterPubSub(
+        server.channels,
+        clock,
+        on_prefix_interest=on_prefix_interest,
+        on_tracked_keys=tracking.on_tracked_keys,
+        is_in_doubt=barrier.is_held,
+    )
     barrier.before_round.subscribe(pubsub.flush)
     # The barrier comes last: on a new link, its requests must follow the messages of the others.
     cluster_port.watch_links(pubsub, tracking, SharedMasterNames(server, clock), barrier)

@@ -18,12 +18,10 @@ class Listener(EngineClient):
     def __init__(self, classes):
         super().__init__()
         self.seen = []
-        events = self.server.events
-        publish = self.server.channels.publish
-        self.server.channels.publish = lambda kind, channel, message: (
-            self.seen.append((channel.decode(), message.decode())) or publish(kind, channel, message)
-        )
-        events.classes = classes
+        subscriber = Session(2, self.keyspace, self.server, NOW_MS)
+        subscriber.push = lambda message: self.seen.append(tuple(message.decode().split("\r\n")[6::2]))
+        self.server.channels.listen(subscriber, (PATTERN, b"*"))
+        self.server.events.classes = classes
 
 
 @pytest.mark.parametrize(

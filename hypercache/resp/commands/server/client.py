@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import Client
     from hypercache.resp.session import Session
 
+_VISIBLE: Final = bytes(range(0x21, 0x7F))
+"""The characters of client and library names."""
+
 _HELP: Final = (
     "CACHING (YES|NO)",
     "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
@@ -81,7 +84,7 @@ _ADMIN: Final = f"admin {_FLAGS}"
 
 def check_name(name: bytes) -> None:
     """Raise CommandError for a client name with spaces, line breaks or other characters that would break CLIENT LIST."""
-    if any(not 0x21 <= byte <= 0x7E for byte in name):
+    if name.strip(_VISIBLE):
         raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
 
 
@@ -143,7 +146,7 @@ def client_setname(session: Session, args: list[bytes]) -> bytes:
 )
 def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     attribute = args[2].upper()
-    if any(not 0x21 <= byte <= 0x7E for byte in args[3]):
+    if args[3].strip(_VISIBLE):
         raise CommandError(f"ERR {args[2].decode(errors='replace').lower()} cannot contain spaces, newlines or special characters.")
     if attribute == b"LIB-NAME":
         session.library_name = args[3]

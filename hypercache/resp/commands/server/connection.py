@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP = "connection"
+_VERSIONS: Final = {b"2": 2, b"3": 3}
 
 
 def _greetings(version: int, mode: bytes, role: bytes) -> tuple[bytes, bytes]:
@@ -89,6 +90,7 @@ def echo(session: Session, args: list[bytes]) -> bytes:
     "noscript loading stale fast no_auth allow_busy",
     "Authenticates the connection.",
     syntax="[username] password",
+    direct="reload",
     complexity="O(N) for N passwords of the user",
     traits={SKIP_SLOWLOG},
 )
@@ -123,7 +125,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     credentials: tuple[bytes, bytes] | None = None
     name: bytes | None = None
     if len(args) > 1:
-        version = parse_int(args[1], "Protocol version is not an integer or out of range")
+        version = _VERSIONS.get(args[1]) or parse_int(args[1], "Protocol version is not an integer or out of range")
         if version not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
     i = 2
