@@ -272,7 +272,7 @@ class Keyspace:
     @events.setter
     def events(self, events: Events | None) -> None:
         self._events = events
-        for store in self.stores.values():
+        for store in self.kept():
             store.events = events
 
     def all_stores(self) -> list[Store]:

@@ -318,9 +318,11 @@ class Store:
     @property
     def is_bare(self) -> bool:
         """Whether setting a string only writes the table and the `dirty` journal."""
-        events = self._events
-        is_silent = events is None or (self.table.event_classes != 0 and not events.may_publish("$n"))
-        return is_silent and self._conflict_resolver is None and self.table.invalidated is None
+        return self.is_silent("$n") and self._conflict_resolver is None and self.table.invalidated is None
+
+    def is_silent(self, families: str) -> bool:
+        """Return True if no keyspace event of these classes can reach anybody."""
+        return self._events is None or (self.table.event_classes != 0 and not self._events.may_publish(families))
 
     @property
     def expires_alone(self) -> bool:

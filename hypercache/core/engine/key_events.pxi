@@ -47,12 +47,15 @@ cdef tuple EVENT_RULES = (
     ("$", REPLACES, "pfadd", "pfadd pfmerge"),
     ("$", REPLACES, "", "incrbyfloat append setrange"),
     ("g", REPLACES, "expire", "expire pexpire expireat pexpireat getex"),
-    ("g", REPLACES, "", "del unlink getdel persist restore"),
+    ("g", REPLACES, "", "del unlink getdel delifeq delex persist restore"),
     ("g", REPLACES, "copy_to", "copy"),
     ("g", RENAMES, "rename_from rename_to", "rename renamenx"),
     ("h", MODIFIES, "hset", "hset hmset hsetnx"),
-    ("h", MODIFIES, "", "hdel hincrby hincrbyfloat"),
+    ("h", MODIFIES, "", "hdel hincrby hincrbyfloat hpersist"),
+    ("h", MODIFIES, "hexpire", "hexpire hpexpire hexpireat hpexpireat"),
+    ("h", MODIFIES, "hdel", "hgetdel"),
     ("s", MODIFIES, "", "sadd srem spop"),
+    ("s", REPLACES, "", "sinterstore sunionstore sdiffstore"),
     ("s", MOVES, "srem sadd", "smove"),
     ("l", MODIFIES, "lpush", "lpush lpushx"),
     ("l", MODIFIES, "rpush", "rpush rpushx"),
@@ -62,6 +65,7 @@ cdef tuple EVENT_RULES = (
     ("l", MOVES, "rpop lpush", "rpoplpush brpoplpush lmove blmove"),
     ("l", REPLACES, "sortstore", "sort"),
     ("z", MODIFIES, "zadd", "zadd geoadd"),
+    ("z", MODIFIES, "zincr", "zincrby"),
     ("z", MODIFIES, "zpopmin", "zpopmin bzpopmin"),
     ("z", MODIFIES, "zpopmax", "zpopmax bzpopmax"),
     ("z", MODIFIES, "", "zrem zremrangebyscore zremrangebyrank zremrangebylex zmpop bzmpop"),
@@ -70,6 +74,9 @@ cdef tuple EVENT_RULES = (
     ("t", MODIFIES, "", "xadd xtrim xdel"),
     ("t", MODIFIES, "", "xgroup|create xgroup|setid xgroup|destroy xgroup|createconsumer xgroup|delconsumer"),
     ("t", CONSUMES, "", "xreadgroup xclaim xautoclaim xack"),
+    # Their options decide whether they set a deadline.
+    ("h", MODIFIES, "hset", "hsetex"),
+    ("h", MODIFIES, "hexpire", "hgetex"),
 )
 
 
@@ -243,6 +250,8 @@ cdef int publish_change(Engine engine, Request* request, EventRule rule, KeyStat
         publish_event(engine, GENERIC_EVENTS, b"del", after.key)
     elif request.op in (SETEX, PSETEX) or (request.op == SET and sets_expiry(request, &engine.reader.arguments[request.first])):
         publish_event(engine, GENERIC_EVENTS, b"expire", after.key)
+    elif request.op == HSETEX and sets_field_expiry(engine, request):
+        publish_event(engine, rule.event_class, b"hexpire", after.key)
     return 0
 
 
@@ -269,6 +278,8 @@ cdef bytes event_of(Engine engine, Request* request, EventRule rule, int index, 
         i = i + 1 if a[i].size == 2 and a[i].ptr[0] >= c"A" else request.count
     if op == GETEX and not deadline:
         return b"persist"
+    if op == HGETEX and not sets_field_expiry(engine, request):
+        return b"hpersist"
     return rule.first if index == 1 else rule.last
 
 
@@ -281,8 +292,15 @@ cdef bint sets_expiry(Request* request, Argument* a) noexcept:
             return True
         if is_word(&a[i], b"TAGS", 4) and to_int64(a[i + 1].ptr, a[i + 1].size, &count):
             i += 1 + <int>count
+        elif parse_comparison(&a[i]):
+            i += 1
         i += 1
     return False
+
+
+cdef bint sets_field_expiry(Engine engine, Request* request) noexcept:
+    cdef FieldRequest parsed
+    return parse_field_request(engine, request, &engine.reader.arguments[request.first], &parsed) and parsed.deadline > 0
 
 
 cdef inline int publish_event(Engine engine, int event_class, bytes event, Argument* key) except -1:

@@ -328,7 +328,7 @@ cdef int run_cleared(Engine engine, PendingBatch pending, OutputBuffer* out) exc
     """Run the reads that the log has cleared. If that is interrupted, Python repeats the read barrier for the rest."""
     cdef BarrierBatch reads = pending.reads
     cdef int pos = 0
-    cdef bint is_unwatched = engine.store.events is None
+    cdef bint is_unwatched = engine.store.is_silent("m")
     call = engine.python_engine.call_at_once
     while pos < pending.count and not engine.core.paused and engine.store.log is reads.log:
         if out.size + engine.large_bytes > engine.replies_max:

@@ -17,6 +17,7 @@ from hypercache.resp.pubsub.channels import CHANNEL, PATTERN
 from hypercache.store.eviction import built_in_policies
 from tests.conftest import seeds
 from tests.resp.exchange import EngineClient, request
+from tests.resp.execution import test_compiled_edits as edits
 from tests.resp.execution import test_engine_parity as parity
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of, exchange, prepared
 
@@ -34,7 +35,7 @@ FORMS: Final = {
 }
 WRITES: Final = (
     "set a 1; set a 1 ex 9; incr a; pexpire a 5000; persist a; rename a b; copy b c; mset a 1 b 2; getdel c; del a b; hset h f v; "
-    "hdel h f; rpush l 1 2 3; lmove l m left right; lmpop 1 l left; blpop l 0; sadd s 1 2; smove s t 1; "
+    "hdel h f; rpush l 1 2 3; lmove l m left right; lmpop 1 l left; blpop l 0; sadd s 1 2; smove s t 1; sunionstore u s t; "
     "zadd z 1 a 2 b; zadd z incr 1 a; zpopmin z; xadd x * f v; xadd x maxlen 1 * f v; pfadd p 1; setbit bits 7 1"
 )
 # Blocking commands of a tracking client may have to hold back its invalidations.
@@ -112,6 +113,34 @@ def test_both_engines_publish_the_same_events_in_the_same_order(seed: int, forms
         return subscribe(client)
 
     compare_pushes(seed, forms, configure)
+
+
+@pytest.mark.parametrize("family", edits.FORMS)
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_both_engines_publish_the_same_events_and_set_the_same_deadlines_for_large_values(seed: int, family: str) -> None:
+    rng, clients = random.Random(seed), (PythonClient(), EngineClient())
+    pushed = [subscribe(client) for client in clients]
+    for client in clients:
+        client.server.config.events.classes = "EAn"
+        client.session.store.ttl_ms = seed % 2 * 60_000
+        client.keyspace.start_journals(lambda _: None)
+    for _ in range(edits.COMMANDS_COUNT // 2):
+        words, pause_ms = edits.next_command(rng, family), rng.choice([0, 0, 0, 1, 10])
+        for client in clients:
+            client.run(*words)
+            client.now_ms += pause_ms
+        deadlines = [[client.session.store.table.deadline(key) for key in (b"a", b"b", b"c")] for client in clients]
+        assert (pushed[1], deadlines[1]) == (pushed[0], deadlines[0]), words
+    assert pushed[1]
+
+
+def test_command_that_changes_nothing_publishes_nothing() -> None:
+    client = EngineClient()
+    client.raw(requests("zadd z 1 a; sadd s a; hset h f v; setbit b 0 1"))
+    client.server.config.events.classes = "EA"
+    messages = subscribe(client)
+    assert python_commands(client, "zincrby z 0 a; zadd z 1 a; sadd s a; hsetnx h f w; setbit b 0 1; persist h; del none") == []
+    assert messages == []
 
 
 @pytest.mark.parametrize("forms", FORMS)

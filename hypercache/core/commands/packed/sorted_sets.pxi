@@ -120,12 +120,13 @@ cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder
     if op == ZINCRBY:
         if count != 4 or not to_score(a[2].ptr, a[2].size, &score):
             return FALLBACK
-        if remove_member(builder, &a[3], &before):
+        result = remove_member(builder, &a[3], &before)
+        if result:
             score += before
         if not put_member(builder, &a[3], score):
             return FALLBACK
         reply_score(engine, score, out)
-        return CHANGED
+        return UNCHANGED if result and score == before else CHANGED
     view(builder, &value)
     size = load_members(&value, members)
     ranked.members, ranked.count, ranked.order = members, size, NULL
