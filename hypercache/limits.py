@@ -274,8 +274,9 @@ HASH_LINGER_SECONDS: Final = 10.0
 # From this size on, a replica applies a delta to a string in place. The table copies smaller ones on access anyway.
 PATCHED_STRING_MIN_BYTES: Final = 256 * KIB
 OPERATION_LOG_MAX_BYTES: Final = 16 * MIB
-OPERATION_LOG_KEY_MAX_BYTES: Final = 2 * MIB
-OPERATION_LOG_KEY_MAX_COUNT: Final = 8192
+OPERATION_LOG_KEY_MAX_BYTES: Final = 8 * MIB
+OPERATION_LOG_KEY_MAX_COUNT: Final = 65536
+OPERATION_LOG_STEP_BYTES: Final = 100
 ACKNOWLEDGED_MAX_COUNT: Final = 16384
 ACKNOWLEDGED_KEY_MAX_BYTES: Final = 1024
 # The arguments of all commands between MULTI and EXEC, except for the largest command.

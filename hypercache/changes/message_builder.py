@@ -14,7 +14,7 @@ from hypercache.wire.messages import ReplicateData
 from hypercache.wire.parts import Payload, Pieces
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from hypercache.changes.version_vectors import Version
     from hypercache.wire.extension import Trace
@@ -62,6 +62,10 @@ class OperationLogLike(Protocol):
 
     def since(self, key: bytes, follows: int, stamp: int) -> list[tuple[bytes, ...]] | None:
         """Return the commands between two stamps of a key, or None if some are no longer logged."""
+        ...
+
+    def commands_since(self, key: bytes, follows: int, stamp: int) -> bytes | None:
+        """Like `since`, in RESP."""
         ...
 
 
@@ -212,11 +216,10 @@ class RequestBuilder:
         # A deadline change is sufficient only if the record has not changed since.
         follows = change.follows if change.stamp == stamp else 0
         if not follows and base_stamp:
-            commands = store.operation_log.since(key, base_stamp, stamp)
-            if commands is not None:
-                message = ReplicateData(_APPLY, ttl, store.name, key, b"".join(map(_encode_command, commands)))
-                if len(message.value) < record.size // 2:
-                    return self._encode_request(store, message, stamp, base_stamp, route)._replace(operation=DELTA_APPLY)
+            commands = store.operation_log.commands_since(key, base_stamp, stamp)
+            if commands is not None and len(commands) < record.size // 2:
+                message = ReplicateData(_APPLY, ttl, store.name, key, commands)
+                return self._encode_request(store, message, stamp, base_stamp, route)._replace(operation=DELTA_APPLY)
         if follows:
             message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
         else:
@@ -301,8 +304,3 @@ def deletion_of(store: SourceStore, key: bytes, change: Change, *, extended: boo
     if not change.follows and (change.floor == store.floor or not extended):
         stamp = change.stamp
     return stamp, store.backing is not None
-
-
-def _encode_command(command: Sequence[bytes]) -> bytes:
-    """Encode a command in RESP."""
-    return b"*%d\r\n" % len(command) + b"".join([b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in command])

@@ -1,22 +1,33 @@
-"""Log of recent commands on large values. A replica that has the previous value needs only these commands (a delta)."""
+"""Log of recent commands on large values. A replica or a disk log that has an earlier version needs only these commands (a delta).
+
+This is the reference implementation of the class in `hypercache.core`.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.limits import OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT, OPERATION_LOG_MAX_BYTES, request_size
+from hypercache.core import COMPILED
+from hypercache.limits import (
+    OPERATION_LOG_KEY_MAX_BYTES,
+    OPERATION_LOG_KEY_MAX_COUNT,
+    OPERATION_LOG_MAX_BYTES,
+    OPERATION_LOG_STEP_BYTES,
+)
+from hypercache.store.table import ORIGIN_BITS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_ENTRY_BYTES = 200
+Delta = tuple[int, int, bytes]
+"""A record's stamps before and after a change, and the commands that repeat it, in RESP."""
 
 
 class LoggedOperation(msgspec.Struct, frozen=True, gc=False):
-    """One change of a large value."""
+    """One change of a large value, decoded."""
 
     follows: int  # the record's stamp before the change
     stamp: int  # its stamp after the change
@@ -24,19 +35,44 @@ class LoggedOperation(msgspec.Struct, frozen=True, gc=False):
     size: int  # approximate size in bytes
 
 
-class OperationLog:
-    """For each key, the chain of changes that led to its current record. At the size limits the oldest are dropped.
+class _Decoding:
+    """The decoded views of an operation log. Replication and persistence use the encoded commands."""
+
+    __slots__ = ()
+
+    def since(self: Any, key: bytes, follows: int, stamp: int) -> list[tuple[bytes, ...]] | None:
+        """Return the commands between two stamps of a key, or None if some are no longer logged."""
+        commands = self.commands_since(key, follows, stamp)
+        return None if commands is None else _decoded(commands)
+
+    def steps(self: Any, key: bytes, follows: int, stamp: int) -> list[LoggedOperation] | None:
+        """Return the changes between two stamps of a key, or None if some are no longer logged.
+
+        The commands of a delta from another node all have the stamps of that delta.
+        """
+        deltas = self.deltas(key, follows, stamp, merged=False)
+        if deltas is None:
+            return None
+        return [
+            LoggedOperation(before, after, command, sum(map(len, command)) + OPERATION_LOG_STEP_BYTES)
+            for before, after, commands in deltas
+            for command in _decoded(commands) or [()]
+        ]
+
+
+class OperationLog(_Decoding):
+    """For each key, the *chain* of steps that led to its current record. At the size limits the oldest steps are dropped.
 
     Overwriting a key needs no notification: the chain then simply no longer ends at the key's stamp.
     """
 
-    __slots__ = ("_by_key", "_sizes", "_used_bytes")
+    __slots__ = ("_by_key", "_sizes", "_snapshot_clock", "_used_bytes")
 
     def __init__(self) -> None:
         # The most recently changed key is last.
-        self._by_key: OrderedDict[bytes, deque[LoggedOperation]] = OrderedDict()
+        self._by_key: OrderedDict[bytes, deque[Delta]] = OrderedDict()
         self._sizes: dict[bytes, int] = {}
-        self._used_bytes = 0
+        self._used_bytes = self._snapshot_clock = 0
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -47,50 +83,105 @@ class OperationLog:
         ``follows`` is the key's previous stamp. ``command`` reproduces the change on any replica; it is empty if only the deadline
         changed.
         """
-        chain = self._by_key.pop(key, None)
-        size = self._sizes.pop(key, 0)
-        self._used_bytes -= size
-        if chain is None or chain[-1].stamp != follows:
-            chain, size = deque(), 0
-        added = LoggedOperation(follows, stamp, tuple(command), request_size(command) + _ENTRY_BYTES)
-        chain.append(added)
-        size += added.size
-        while size > OPERATION_LOG_KEY_MAX_BYTES or len(chain) > OPERATION_LOG_KEY_MAX_COUNT:
-            size -= chain.popleft().size
-        if not chain:
-            return
-        self._by_key[key] = chain
-        self._sizes[key] = size
-        self._used_bytes += size
+        self.note_encoded(key, follows, stamp, encoded_command(command))
+
+    def note_encoded(self, key: bytes, follows: int, stamp: int, commands: bytes) -> None:
+        """Like `note`, for any number of commands in RESP."""
+        chain = self._by_key.get(key)
+        if chain is not None and chain[-1][1] != follows:
+            self._drop(key, len(chain))
+        chain = self._by_key.setdefault(key, deque())
+        self._by_key.move_to_end(key)
+        chain.append((follows, stamp, commands))
+        self._sizes[key] = self._sizes.get(key, 0) + len(commands) + OPERATION_LOG_STEP_BYTES
+        self._used_bytes += len(commands) + OPERATION_LOG_STEP_BYTES
+        while chain and (self._sizes[key] > OPERATION_LOG_KEY_MAX_BYTES or len(chain) > OPERATION_LOG_KEY_MAX_COUNT):
+            self._drop(key, 1)
         while self._used_bytes > OPERATION_LOG_MAX_BYTES:
-            oldest, _ = self._by_key.popitem(last=False)
-            self._used_bytes -= self._sizes.pop(oldest)
+            # Only half of it: if many keys are busy, even the least recent one has steps that were not sent yet.
+            oldest, chain = next(iter(self._by_key.items()))
+            self._drop(oldest, (len(chain) + 1) // 2)
+
+    def note_snapshot(self, stamp: int) -> None:
+        """Record that a snapshot was taken, whose records have at most the clock of this stamp."""
+        self._snapshot_clock = stamp >> ORIGIN_BITS
 
     def leads_to(self, key: bytes, stamp: int) -> bool:
         """Return True if the key's last logged change has this stamp."""
         chain = self._by_key.get(key)
-        return chain is not None and chain[-1].stamp == stamp
+        return chain is not None and chain[-1][1] == stamp
 
-    def since(self, key: bytes, follows: int, stamp: int) -> list[tuple[bytes, ...]] | None:
-        """Return the commands between two stamps of a key, or None if some are no longer logged."""
-        steps = self.steps(key, follows, stamp)
-        return None if steps is None else [each.command for each in steps if each.command]
+    def commands_since(self, key: bytes, follows: int, stamp: int) -> bytes | None:
+        """Return the commands between two stamps of a key in RESP, or None if some are no longer logged."""
+        steps = self.deltas(key, follows, stamp, merged=False)
+        return None if steps is None else b"".join([commands for _, _, commands in steps])
 
-    def steps(self, key: bytes, follows: int, stamp: int) -> list[LoggedOperation] | None:
-        """Return the changes between two stamps of a key, or None if some are no longer logged."""
-        chain = self._by_key.get(key)
-        if chain is None or chain[-1].stamp != stamp:
+    def deltas(self, key: bytes, follows: int, stamp: int, *, merged: bool) -> list[Delta] | None:
+        """Return the steps between two stamps of a key, or None if some are no longer logged.
+
+        With ``merged``, consecutive steps become one, unless a snapshot may have the value as it was between them.
+        """
+        if not self.leads_to(key, stamp):
             return None
-        steps: list[LoggedOperation] = []
-        for each in reversed(chain):
+        steps: list[Delta] = []
+        for each in reversed(self._by_key[key]):
             steps.append(each)
-            if each.follows == follows:
-                steps.reverse()
-                return steps
-        return None
+            if each[0] == follows:
+                break
+        else:
+            return None
+        steps.reverse()
+        for index, (before, after, _) in enumerate(steps) if merged else ():
+            if after >> ORIGIN_BITS > self._snapshot_clock:
+                return [*steps[:index], (before, stamp, b"".join([commands for _, _, commands in steps[index:]]))]
+        return steps
 
     def clear(self) -> None:
         """Drop all entries."""
         self._by_key.clear()
         self._sizes.clear()
         self._used_bytes = 0
+
+    def _drop(self, key: bytes, count: int) -> None:
+        """Drop a key's oldest steps."""
+        chain = self._by_key[key]
+        size = sum([len(chain.popleft()[2]) + OPERATION_LOG_STEP_BYTES for _ in range(count)])
+        self._sizes[key] -= size
+        self._used_bytes -= size
+        if not chain:
+            del self._by_key[key], self._sizes[key]
+
+
+if COMPILED:
+    from hypercache.core import _compiled
+
+    class _CompiledOperationLog(_compiled.OperationLog, _Decoding):
+        __slots__ = ()
+
+
+def new_operation_log() -> OperationLog:
+    """Return an empty operation log, compiled if the core is available."""
+    log: Any = _CompiledOperationLog() if COMPILED else OperationLog()
+    return log  # type: ignore[no-any-return]
+
+
+def encoded_command(command: Sequence[bytes]) -> bytes:
+    """Encode a command in RESP. An empty one has no bytes."""
+    if not command:
+        return b""
+    return b"*%d\r\n" % len(command) + b"".join([b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in command])
+
+
+def _decoded(commands: bytes) -> list[tuple[bytes, ...]]:
+    """Split valid RESP into its commands."""
+    found: list[list[bytes]] = []
+    pos = 0
+    while pos < len(commands):
+        end = commands.index(b"\n", pos) + 1
+        if commands.startswith(b"*", pos):
+            found.append([])
+            pos = end
+        else:
+            pos = end + int(commands[pos + 1 : end]) + 2
+            found[-1].append(commands[end : pos - 2])
+    return [tuple(each) for each in found if each]

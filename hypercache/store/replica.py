@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from hypercache.core import COMPILED
 from hypercache.limits import PATCHED_STRING_MIN_BYTES
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.store.store import Store
+
+if COMPILED:
+    from hypercache.core._compiled import replay_commands
 
 __all__ = [
     "MS_SHIFT",
@@ -180,13 +184,15 @@ def apply_deadline(store: Store, key: bytes, deadline: int, stamp: int, follows:
         store.table.retime(key, deadline, stamp)
     if store.received is not None:
         store.received.setdefault(key, current)
+        if store.is_large(key):
+            store.operation_log.note(key, current, stamp, ())
     if relay and store.dirty is not None:
         store.dirty.setdefault(key, current)
     return True
 
 
 def apply_commands(
-    store: Store, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay
+    store: Store, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay, done: int | None = None
 ) -> bool | None:
     """Apply a delta from another node.
 
@@ -198,6 +204,7 @@ def apply_commands(
         stamp: the change's stamp.
         follows: the stamp of the base record.
         replay: runs the commands on a value (`hypercache.raft_stores.command_replay.Replayer.replay`).
+        done: the size of the leading commands that the compiled core has already run on the value; None if it has not tried.
 
     Returns:
         True if it was applied, False if the local state is newer, or None if the full value is needed because the local record
@@ -207,17 +214,25 @@ def apply_commands(
         return False
     if store.table.stamp_of(key) != follows:
         return None
-    value = store.table.get(key)
-    if commands and type(value) is bytes and len(value) >= PATCHED_STRING_MIN_BYTES:
-        value = replay(key, StringOverlay(value), commands)
+    if done is None and COMPILED and (done := replay_commands(store, key, commands, deadline, stamp, follows)) is None:
+        return True
+    value, rest = store.table.get(key), commands[done:]
+    if rest and type(value) is bytes and len(value) >= PATCHED_STRING_MIN_BYTES:
+        value = replay(key, StringOverlay(value), rest)
         if value is not None:
             value = _patched(store, key, value.detach())
+    elif rest:
+        value = replay(key, field_expiry.copy_on_write(store, key, value), rest)
     elif commands:
-        value = replay(key, field_expiry.copy_on_write(store, key, value), commands)
+        # They have left a collection empty.
+        return None
     if value is None:
         return None
     if type(value) is not bytes:
         field_expiry.watch_fields(store, key, value)
+    if store.received is not None:
+        # The disk log then needs only the commands too.
+        store.operation_log.note_encoded(key, follows, stamp, commands)
     return store.apply_put(key, with_tags(value, store.table.tags(key)), deadline, stamp)
 
 

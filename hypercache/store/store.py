@@ -32,7 +32,7 @@ from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys, parse_token
-from hypercache.store.operation_log import OperationLog
+from hypercache.store.operation_log import new_operation_log
 from hypercache.store.replica import Record
 from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
@@ -283,7 +283,7 @@ class Store:
         self._conflict_resolver: Any = None
         self._ttl_ms = 0
         self._log = self._guard = self._source = self._pressure = None
-        self.operation_log = OperationLog()
+        self.operation_log = new_operation_log()
         self.name = name
         self.maxmemory = maxmemory
         self.ttl_ms = ttl_ms
@@ -885,6 +885,7 @@ class Store:
         for snapshot in self.open_snapshots():
             snapshot.detach()
         self._renewed.clear()
+        self.operation_log.note_snapshot(self.stamp)
         return self.table.freeze()
 
     open_snapshot = rdb_snapshot.open_snapshot
@@ -968,6 +969,7 @@ class Store:
     current = field_expiry.current
     expire_fields = field_expiry.expire_fields
     watch_deadline = field_expiry.watch_deadline
+    watch_fields = field_expiry.watch_fields
     unwatch_fields = field_expiry.unwatch_fields
 
     # Internals

@@ -1,4 +1,4 @@
-"""Very large collections that a replica receives: both tables decode them alike, the compiled one without Python objects."""
+"""Large collections that a replica receives: both tables decode them alike, the compiled one without Python objects."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.core.tables import new_table
 if TYPE_CHECKING:
     from hypercache.store.table import Table
 
-SET, SORTED_SET, HASH = 2, 3, 4
+LIST, SET, SORTED_SET, HASH = 1, 2, 3, 4
 MEMBERS = [b"", b"x" * 300, b"y" * 70_000, *(b"%d" % number for number in range(0x10000))]
 ITEMS: dict[int, list[Any]] = {
     SET: MEMBERS,
@@ -34,6 +34,15 @@ def value_of(code: int, items: list[Any]) -> Encoded:
 def test_a_large_collection_is_decoded_unchanged(table: Table, code: int) -> None:
     value = value_of(code, ITEMS[code])
     assert encoded(table.decode(value)) == value
+
+
+@pytest.mark.parametrize("code", [LIST, *ITEMS])
+@pytest.mark.parametrize("count", [128, 130, 256, 258, 5000])
+def test_a_collection_of_any_size_is_stored_as_if_python_had_decoded_it(table: Table, code: int, count: int) -> None:
+    value = value_of(code, ITEMS.get(code, MEMBERS)[6 : 6 + count])
+    table.put(b"a", table.decode(value), 0, 1)
+    table.put(b"b", decoded(value), 0, 1)
+    assert (type(table.get(b"a")), encoded(table.get(b"a"))) == (type(table.get(b"b")), value)
 
 
 @pytest.mark.skipif(not COMPILED, reason=REASON)

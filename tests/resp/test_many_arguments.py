@@ -38,7 +38,7 @@ def test_empty_arguments_count_towards_the_size_of_a_transaction(monkeypatch: py
 
 def test_empty_arguments_count_towards_the_size_of_a_delta() -> None:
     log = OperationLog()
-    log.note(b"list", 1, 2, [b"RPUSH", b"list", *[b""] * (OPERATION_LOG_KEY_MAX_BYTES // ARGUMENT_MIN_BYTES)])
+    log.note(b"list", 1, 2, [b"RPUSH", b"list", *[b""] * (OPERATION_LOG_KEY_MAX_BYTES // len(b"$0\r\n\r\n"))])
     assert not log.leads_to(b"list", 2)
 
 

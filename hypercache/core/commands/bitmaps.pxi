@@ -54,7 +54,7 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer
     if op == LCS:
         return run_lcs(engine, a, count, out)
     if not lookup_string(engine, &a[1], &string):
-        return False
+        return lookup_key(engine, &a[1], &string.found) and edit_large_string(engine, request, a, string.found.record, out)
     if op in (BITFIELD, BITFIELD_RO):
         return run_on_fields(engine, a, count, op == BITFIELD, &string, out)
     if op == BITCOUNT:
@@ -176,8 +176,8 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
 
 # BITFIELD
 
-cdef bint read_field(Argument* kind, Argument* index, Field* field) noexcept nogil:
-    """Parse a field's type and offset. Return False if either is unusual."""
+cdef bint read_field(Argument* kind, Argument* index, size_t maximum, Field* field) noexcept nogil:
+    """Parse a field's type and offset. Return False if either is unusual, or the field is not well within `maximum` bytes."""
     cdef int64_t number = 0
     cdef bint multiplied = index.size > 1 and index.ptr[0] == c"#"
     field.signed = kind.size > 1 and kind.ptr[0] == c"i"
@@ -186,10 +186,10 @@ cdef bint read_field(Argument* kind, Argument* index, Field* field) noexcept nog
     if not 0 < number <= (64 if field.signed else 63):
         return False
     field.width = <int>number
-    if not to_int64(index.ptr + multiplied, index.size - multiplied, &number) or not 0 <= number < 8 * DELTA_VALUE_BYTES:
+    if not to_int64(index.ptr + multiplied, index.size - multiplied, &number) or not 0 <= number < <int64_t>(8 * maximum):
         return False
     field.offset = <size_t>number * (field.width if multiplied else 1)
-    return field.offset + 64 < 8 * DELTA_VALUE_BYTES
+    return field.offset + 64 < 8 * maximum
 
 
 cdef Wide integer_at(const uint8_t* text, size_t size, Field* field) noexcept nogil:
@@ -212,17 +212,33 @@ cdef inline Wide wrap_to_field(Field* field, Wide number) noexcept nogil:
 
 cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, StringLookup* string, OutputBuffer* out) except -1:
     cdef Field[FIELDS_MAX_COUNT] fields
-    cdef Field* field
     cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
-    cdef Overflow overflow = WRAPS
     cdef Argument value
-    cdef int i = 2, steps = 0, index
-    cdef size_t size = string.size, bit
-    cdef bint writes = False, changed
-    cdef Wide old, number, lowest, highest
+    cdef size_t end = 0
+    cdef int steps = read_fields(a, count, DELTA_VALUE_BYTES, fields, &end)
+    if steps < 0 or (end and not may_write):
+        return False
+    if not end:
+        count_read(engine, &string.found)
+    value.ptr, value.size = <const char*>buffer, max(string.size, end)
+    if string.size:
+        memcpy(buffer, string.ptr, string.size)
+    memset(buffer + string.size, 0, value.size - string.size)
+    if apply_fields(engine, fields, steps, buffer, value.size, out) or end > string.size:
+        engine.set(string.found.key, &value, string.found.deadline, string.found.slot, string.found.hashed, 0, True)
+    elif end:
+        engine.table.count_use(string.found.record)
+    return True
+
+
+cdef int read_fields(Argument* a, int count, size_t maximum, Field* fields, size_t* end) noexcept:
+    """Parse the operations, and raise `end` to the string size that the writes need. Return their number, or -1 if unusual."""
+    cdef Field* field
+    cdef Overflow overflow = WRAPS
+    cdef int i = 2, steps = 0
     while i < count:
         if steps == FIELDS_MAX_COUNT or i + 1 == count:
-            return False
+            return -1
         field = &fields[steps]
         if is_word(&a[i], b"OVERFLOW", 8):
             if is_word(&a[i + 1], b"WRAP", 4):
@@ -232,29 +248,32 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, S
             elif is_word(&a[i + 1], b"FAIL", 4):
                 overflow = FAILS
             else:
-                return False
+                return -1
             i += 2
             continue
         field.step = GET if is_word(&a[i], b"GET", 3) else SET if is_word(&a[i], b"SET", 3) else INCRBY
         if field.step == INCRBY and not is_word(&a[i], b"INCRBY", 6):
-            return False
-        if i + (2 if field.step == GET else 3) >= count or not read_field(&a[i + 1], &a[i + 2], field):
-            return False
+            return -1
+        if i + (2 if field.step == GET else 3) >= count or not read_field(&a[i + 1], &a[i + 2], maximum, field):
+            return -1
         field.overflow = overflow
         steps += 1
         i += 3
         if field.step != GET:
-            if not may_write or not to_int64(a[i].ptr, a[i].size, &field.number):
-                return False
+            if not to_int64(a[i].ptr, a[i].size, &field.number):
+                return -1
             i += 1
-            writes = True
-            size = max(size, field.offset + field.width + 7 >> 3)
-    if not writes:
-        count_read(engine, &string.found)
-    changed = size > string.size
-    if string.size:
-        memcpy(buffer, string.ptr, string.size)
-    memset(buffer + string.size, 0, size - string.size)
+            end[0] = max(end[0], field.offset + field.width + 7 >> 3)
+    return steps
+
+
+cdef bint apply_fields(Engine engine, Field* fields, int steps, uint8_t* buffer, size_t size, OutputBuffer* out) except -1:
+    """Run the operations on a string that is long enough for the writes, and reply. Return whether it has changed."""
+    cdef Field* field
+    cdef int i, index
+    cdef size_t bit
+    cdef bint changed = False
+    cdef Wide old, number, lowest, highest
     add_number(out, c"*", steps)
     for index in range(steps):
         field = &fields[index]
@@ -285,10 +304,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, S
             buffer[field.offset + bit >> 3] &= ~(1 << i)
             buffer[field.offset + bit >> 3] |= <uint8_t>((number >> (field.width - 1 - bit) & 1) << i)
         add_number(out, c":", <int64_t>(old if field.step == SET else number))
-    if changed:
-        value.ptr, value.size = <const char*>buffer, size
-        engine.set(string.found.key, &value, string.found.deadline, string.found.slot, string.found.hashed, 0, True)
-    return True
+    return changed
 
 
 # LCS

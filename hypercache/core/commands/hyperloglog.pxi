@@ -214,6 +214,8 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     for i in range(count):
         if not engine.find(&keys[i], &records[i]) or (records[i] != NULL and records[i].value_size & PACKED):
             return False
+    if op == PFADD and edit_large_string(engine, request, a, records[0], out):
+        return True
     if op == PFCOUNT and count == 1 and records[0] != NULL:
         if tally_runs(<uint8_t*>value_ptr(records[0]), records[0].value_size, counts):
             engine.count_lookup(records[0])

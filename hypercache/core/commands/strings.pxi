@@ -95,6 +95,8 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuff
         engine.set(&a[1], &a[2], 0, request.slot, request.hashed)
         add(out, b":1\r\n", 4)
         return True
+    if op == APPEND and edit_large_string(engine, request, a, record, out):
+        return True
     if record != NULL and record.value_size & PACKED:
         return False
     deadline = 0 if record == NULL else deadline_of(record)

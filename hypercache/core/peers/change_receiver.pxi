@@ -25,9 +25,8 @@ cdef class ApplyTarget:
     cdef object keyspace, store, has_room
     # The sender's `hypercache.replication.stream.inbound.InboundStream`; None if its release sends no units.
     cdef object stream
-    # The handler's function that runs the commands of the current unit's deltas, and its compiled counterpart (None until needed).
+    # The handler's function that runs the commands of the current unit's deltas.
     cdef object replay
-    cdef DeltaReplayer replayer
     cdef Table table
     cdef int64_t skew_ms
 
@@ -136,10 +135,13 @@ cdef bint apply_unit(
             return False
     keys = [bytes_of(&deltas[i].key) for i in range(deltas_count)]
     for i in range(deltas_count):
-        if not apply_delta(target, &deltas[i], keys[i]):
+        if not apply_delta(target.store, target.table, &deltas[i], target.replay):
             # Some of its commands may have run, so Python must not try again.
             stream.abandon_unit()
             return False
+        if target.table.dirty and target.table.dirty.get(keys[i]):
+            # An earlier deadline change is still waiting to be replicated. Replicate the whole record instead.
+            target.table.dirty[keys[i]] = 0
     first = apply_batch(target.store, batch, end, conn.now_ms + target.skew_ms, None, False, True)
     data = PyBytes_FromStringAndSize(<const char*>batch, end - batch)
     if first >= 0 and not conn.handler_for(REPLICATE_DATA).finish_unit(conn.peer, data, first, conn.now_ms):

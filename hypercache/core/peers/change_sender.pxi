@@ -31,9 +31,9 @@ cdef class ReplicaSender:
     cdef dict waiting
     cdef double timeout
     cdef bint backs_off
-    # The unit being built for it: its batch, all its keys, and its deltas with their size.
+    # The unit being built for it: its batch, all its keys, its deltas with their size, and the versions of large values in the batch.
     cdef RecordBatch batch
-    cdef list keys, deltas
+    cdef list keys, deltas, full_values
     cdef size_t deltas_size
 
     def __cinit__(self, peer, dict plans not None, progress=None):
@@ -170,12 +170,12 @@ cdef class ChangeSender:
         try:
             for sender in plan.builders:
                 sender.keys = keys if plan.targets is None else []
-                sender.deltas, sender.deltas_size = [], 0
+                sender.deltas, sender.deltas_size, sender.full_values = [], 0, []
                 begin_batch(&sender.batch, plan.store.name, UNIT_BATCH_MAX_BYTES)
             return self.encode(plan, table, keys, change) and self.transmit(plan, table, change, requests_acks)
         finally:
             for sender in plan.builders:
-                sender.keys = sender.deltas = None
+                sender.keys = sender.deltas = sender.full_values = None
                 free_batch(&sender.batch)
                 memset(&sender.batch, 0, sizeof(RecordBatch))
 
@@ -203,22 +203,25 @@ cdef class ChangeSender:
         return not is_batch_full(&sender.batch)
 
     cdef bint add_other(self, ReplicaSender builder, ReplicationPlan plan, Table table, bytes key) except -1:
-        """Add a small object, or the delta of a large value of which all the unit's recipients have the same version."""
+        """Add a small object, or a change to a large value of which all the unit's recipients have the same version."""
         cdef Record* record = table.find(key)
         cdef ReplicaSender sender
         cdef OutgoingDelta delta
         if record == NULL:
             return False
         if record.value_size == OBJECT and <size_t>object_ref_of(record).weight < BATCHED_VALUE_MAX_BYTES:
-            return encode_object(&builder.batch, table, key, record)
+            return encode_full_value(&builder.batch, table, key, record)
         name = plan.store.name
         base = builder.versions.of(name, key)
         for sender in plan.recipients if plan.targets is None else ():
             if sender is not builder and sender.versions.of(name, key) != base:
                 return False
-        delta = delta_since(plan.store, table, key, record, base) if base and len(builder.deltas) < UNIT_DELTAS_MAX_COUNT else None
-        if delta is None:
+        if not base or len(builder.deltas) == UNIT_DELTAS_MAX_COUNT:
             return False
+        delta = delta_since(plan.store, table, key, record, base)
+        if delta is None:
+            builder.full_values.append((key, boxed_stamp(record_stamp(table, record))))
+            return content_size(record) <= INLINE_MAX_BYTES and encode_full_value(&builder.batch, table, key, record)
         builder.deltas.append(delta)
         builder.deltas_size += NUMBERED_BYTES + PyBytes_GET_SIZE(delta.payload)
         return builder.deltas_size < <size_t>UNIT_BATCH_MAX_BYTES
@@ -256,6 +259,8 @@ cdef class ChangeSender:
                 sender.conn.end_with(builder.batch.records.ptr, builder.batch.records.size)
                 keys = self.make_keys(builder.keys, change)
                 sent = self.make_sent(plan.store.name, b"", UNIT_OPERATION, size, boxed_position, change, None, keys)
+            for key, stamp in builder.full_values:
+                sender.versions.record_sent(plan.store.name, key, stamp, is_full_value=True)
             sender.add_unit(number, sent)
             sender.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, sender, sender.timeout)
         for sender in plan.recipients:
@@ -309,19 +314,21 @@ cdef bint encode_large_string(RecordBatch* batch, store, Table table, bytes key,
     cdef Record* record = table.find(key)
     if record == NULL or record.value_size == OBJECT:
         return False
-    if store.operation_log and store.operation_log.leads_to(key, stamp_from(record.clock, origin_of(record, table.own))):
+    if operation_log_of(store).chain_to(key, record_stamp(table, record)) is not None:
         return False
     if batch.records.size < BATCHED_VALUE_MAX_BYTES:
         # The other values are probably as large, and growing would copy the earlier ones.
         reserve(&batch.records, min(count * value_size(record), <size_t>batch.maximum))
-    encode_record(&batch.records, record, table.own)
-    batch.count += 1
-    return True
+    return encode_full_value(batch, table, key, record)
 
 
-cdef bint encode_object(RecordBatch* batch, Table table, bytes key, Record* record) except -1:
-    """Append the record of a stream or of a collection that is not packed. Return False for other objects, and with tags."""
+cdef bint encode_full_value(RecordBatch* batch, Table table, bytes key, Record* record) except -1:
+    """Append an inline record, or that of a stream or a large collection. Return False for other objects, and those with tags."""
     cdef bytes value
+    if record.value_size != OBJECT:
+        encode_record(&batch.records, record, table.own)
+        batch.count += 1
+        return True
     if tags_of(record).size or not is_compiled_object(value_of(record)):
         return False
     value = bytes(serialized(value_of(record)))

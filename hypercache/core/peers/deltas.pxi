@@ -7,10 +7,12 @@
 cdef enum:
     DELTA_FLAGS = IS_NUMBERED | IS_STAMPED | HAS_TAGGED_FIELDS
     DELTA_OPERATION = 0x84
+    # In the store log, a delta is no part of a unit.
+    LOGGED_DELTA_OPERATION = 0x04
     STAMP_BYTES = 16
     FOLLOWS_HEAD_BYTES = 3
     # Python sends and applies a unit with more deltas.
-    UNIT_DELTAS_MAX_COUNT = 64
+    UNIT_DELTAS_MAX_COUNT = 1024
 
 cdef const char* FOLLOWS_HEAD = b"\x12\x05\x10"
 
@@ -28,67 +30,75 @@ cdef class OutgoingDelta:
 cdef OutgoingDelta delta_since(store, Table table, bytes key, Record* record, base):
     """Return the delta from the stamp ``base`` to a record. Return None if it is not logged, or the full value is better."""
     cdef OutgoingDelta delta = OutgoingDelta()
-    cdef OutputBuffer out = OutputBuffer(NULL, 0, 0)
-    cdef bytes name = store.name.encode(), argument
-    cdef size_t size = <size_t>object_ref_of(record).weight if record.value_size == OBJECT else value_size(record), head
-    cdef uint8_t* ptr
-    delta.key, delta.stamp = key, stamp_from(record.clock, origin_of(record, table.own))
-    commands = store.operation_log.since(key, base, delta.stamp)
-    if commands is None:
+    cdef Chain chain = operation_log_of(store).chain_to(key, record_stamp(table, record))
+    cdef Py_ssize_t index = -1 if chain is None else chain.index_of(unboxed_stamp(base))
+    cdef bytes name = store.name.encode()
+    cdef IncomingDelta fields
+    if index < 0:
         return None
-    try:
-        head = 2 * STAMP_BYTES + FOLLOWS_HEAD_BYTES + REPLICATE_HEAD_BYTES
-        reserve(&out, head)
-        out.size = head
-        add(&out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-        add(&out, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-        head = out.size
-        for command in commands:
-            add_number(&out, c"*", len(command))
-            for argument in command:
-                add_bulk(&out, PyBytes_AS_STRING(argument), PyBytes_GET_SIZE(argument))
-        if out.size - head >= size // 2:
-            return None
-        ptr = <uint8_t*>out.ptr
-        hc_put64(ptr, record.clock)
-        hc_put64(ptr + 8, origin_of(record, table.own))
-        memcpy(ptr + STAMP_BYTES, FOLLOWS_HEAD, FOLLOWS_HEAD_BYTES)
-        ptr += STAMP_BYTES + FOLLOWS_HEAD_BYTES
-        hc_put64(ptr, base >> 64)
-        hc_put64(ptr + 8, base & 0xFFFFFFFFFFFFFFFF)
-        ptr += STAMP_BYTES
-        ptr[0], ptr[1] = DELTA_OPERATION, <uint8_t>PyBytes_GET_SIZE(name)
-        hc_put32(ptr + 2, <uint32_t>PyBytes_GET_SIZE(key))
-        hc_put32(ptr + 6, <uint32_t>(out.size - head))
-        hc_put64(ptr + 10, ttl_ns(deadline_of(record), record.clock))
-        delta.payload = PyBytes_FromStringAndSize(out.ptr, out.size)
-    finally:
-        free(out.ptr)
+    fields = chain_delta(chain, index, chain.count, Argument(<const char*>name, len(name)), deadline_of(record))
+    if fields.commands.size >= content_size(record) // 2:
+        return None
+    delta.key, delta.stamp = key, boxed_stamp(chain.stamp)
+    delta.payload = PyBytes_FromStringAndSize(NULL, delta_size(&fields))
+    write_delta(&fields, DELTA_OPERATION, <uint8_t*>PyBytes_AS_STRING(delta.payload))
     return delta
 
 
-cdef struct IncomingDelta:
-    Argument store, key, commands
-    uint64_t clock, origin, base_clock, base_origin
-    int64_t deadline
+cdef inline size_t content_size(Record* record) noexcept:
+    """Return the size of an inline value, or the memory use of an object."""
+    return <size_t>object_ref_of(record).weight if record.value_size == OBJECT else value_size(record)
 
 
-cdef bint read_delta(Frame* frame, IncomingDelta* delta) noexcept:
-    """Parse a frame. Return False unless it is a delta that is part of a unit."""
-    cdef const uint8_t* ptr = frame.body
+cdef inline IncomingDelta chain_delta(Chain chain, size_t index, size_t end, Argument store, int64_t deadline) noexcept:
+    """Return the delta for a range of a chain's steps."""
+    cdef Argument key = Argument(PyBytes_AS_STRING(chain.key), PyBytes_GET_SIZE(chain.key))
+    return IncomingDelta(store, key, chain.commands_of(index, end), chain.stamp_after(end - 1), chain.step(index).base, deadline)
+
+
+cdef inline size_t delta_size(IncomingDelta* delta) noexcept:
+    """Return the size of a delta's payload after the request number."""
+    return 2 * STAMP_BYTES + FOLLOWS_HEAD_BYTES + REPLICATE_HEAD_BYTES + delta.store.size + delta.key.size + delta.commands.size
+
+
+cdef void write_delta(IncomingDelta* delta, uint8_t operation, uint8_t* ptr) noexcept:
+    """Write the `delta_size` bytes of a delta."""
+    hc_put64(ptr, delta.stamp.clock)
+    hc_put64(ptr + 8, delta.stamp.origin)
+    memcpy(ptr + STAMP_BYTES, FOLLOWS_HEAD, FOLLOWS_HEAD_BYTES)
+    ptr += STAMP_BYTES + FOLLOWS_HEAD_BYTES
+    hc_put64(ptr, delta.base.clock)
+    hc_put64(ptr + 8, delta.base.origin)
+    ptr += STAMP_BYTES
+    ptr[0], ptr[1] = operation, <uint8_t>delta.store.size
+    hc_put32(ptr + 2, <uint32_t>delta.key.size)
+    hc_put32(ptr + 6, <uint32_t>delta.commands.size)
+    hc_put64(ptr + 10, ttl_ns(delta.deadline, delta.stamp.clock))
+    ptr += REPLICATE_HEAD_BYTES
+    memcpy(ptr, delta.store.ptr, delta.store.size)
+    memcpy(ptr + delta.store.size, delta.key.ptr, delta.key.size)
+    memcpy(ptr + delta.store.size + delta.key.size, delta.commands.ptr, delta.commands.size)
+
+
+cdef bint parse_delta(const uint8_t* ptr, size_t size, Stamp stamp, uint8_t operation, IncomingDelta* delta) noexcept:
+    """Parse a payload after its stamp. Return False unless it is a delta with this operation."""
     cdef size_t head = FOLLOWS_HEAD_BYTES + STAMP_BYTES + REPLICATE_HEAD_BYTES
-    if frame.flags != DELTA_FLAGS or frame.size < head or memcmp(ptr, FOLLOWS_HEAD, FOLLOWS_HEAD_BYTES):
+    if size < head or memcmp(ptr, FOLLOWS_HEAD, FOLLOWS_HEAD_BYTES):
         return False
-    delta.clock, delta.origin = frame.hlc, frame.origin
-    delta.base_clock, delta.base_origin = hc_u64(ptr + FOLLOWS_HEAD_BYTES), hc_u64(ptr + FOLLOWS_HEAD_BYTES + 8)
+    delta.stamp, delta.base = stamp, Stamp(hc_u64(ptr + FOLLOWS_HEAD_BYTES), hc_u64(ptr + FOLLOWS_HEAD_BYTES + 8))
     ptr += FOLLOWS_HEAD_BYTES + STAMP_BYTES
-    if ptr[0] != DELTA_OPERATION or frame.size != head + ptr[1] + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6):
+    if ptr[0] != operation or size != head + ptr[1] + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6):
         return False
     delta.store = Argument(<const char*>ptr + REPLICATE_HEAD_BYTES, ptr[1])
     delta.key = Argument(delta.store.ptr + delta.store.size, hc_u32(ptr + 2))
     delta.commands = Argument(delta.key.ptr + delta.key.size, hc_u32(ptr + 6))
-    delta.deadline = deadline_from(hc_u64(ptr + 10), delta.clock) if hc_u64(ptr + 10) else 0
+    delta.deadline = deadline_from(hc_u64(ptr + 10), stamp.clock) if hc_u64(ptr + 10) else 0
     return True
+
+
+cdef inline bint read_delta(Frame* frame, IncomingDelta* delta) noexcept:
+    """Parse a frame. Return False unless it is a delta that is part of a unit."""
+    return frame.flags == DELTA_FLAGS and parse_delta(frame.body, frame.size, Stamp(frame.hlc, frame.origin), DELTA_OPERATION, delta)
 
 
 cdef bint handle_unit_with_deltas(PeerConnection conn, Frame* first) except -1:
@@ -130,45 +140,13 @@ cdef bint handle_unit_with_deltas(PeerConnection conn, Frame* first) except -1:
 
 cdef bint has_base(ApplyTarget target, IncomingDelta* delta, int64_t latest_ms) except -1:
     """Return whether a delta is acceptable, and builds on the local record."""
-    cdef Record* record = target.table.find(bytes_of(&delta.key))
-    if record == NULL or not is_named(target.name, <const uint8_t*>delta.store.ptr, delta.store.size):
+    if not is_named(target.name, <const uint8_t*>delta.store.ptr, delta.store.size):
         return False
-    is_base = record.clock == delta.base_clock and origin_of(record, target.table.own) == delta.base_origin
-    return is_base and delta.clock > delta.base_clock and <int64_t>(delta.clock >> 16) <= latest_ms
+    return builds_on_record(target.table, delta) and <int64_t>(delta.stamp.clock >> 16) <= latest_ms
 
 
-cdef bint apply_delta(ApplyTarget target, IncomingDelta* delta, bytes key) except -1:
-    """Apply a delta (`hypercache.store.replica.apply_commands`). Return False if its commands do not run."""
-    cdef Table table = target.table
-    cdef Record* record = table.find(key)
-    cdef size_t done = 0
-    cdef uint32_t slot
-    cdef bint is_complete = False, is_same_layout
-    stamp = stamp_from(delta.clock, delta.origin)
-    # The value stays the same object, unless a snapshot shares it or it has expired.
-    if record != NULL and record.clock == delta.base_clock and record.value_size == OBJECT and not table.copies:
-        value = value_of(record)
-        if is_compiled_object(value) and not 0 < delta.deadline <= table.now:
-            if target.replayer is None:
-                target.replayer = DeltaReplayer()
-            done = target.replayer.replay(&delta.key, value, &delta.commands)
-            is_complete = done == delta.commands.size
-            if type(value) is not Stream and not len(value):
-                return False
-    if is_complete:
-        table.clock = max(table.clock, delta.clock)
-        is_same_layout = delta.deadline == deadline_of(record) and delta.origin == origin_of(record, table.own)
-        slot = slot_of(delta.key.ptr, delta.key.size)
-        if not (is_same_layout and restamp(table, slot, record, value, collection_memory(value), delta.clock)):
-            table.put(key, value, delta.deadline, stamp, True)
-        if table.received is not None:
-            table.received[key] = 0
-    else:
-        rest = PyBytes_FromStringAndSize(delta.commands.ptr + done, delta.commands.size - done)
-        base = stamp_from(delta.base_clock, delta.base_origin)
-        if target.store.apply_commands(key, rest, delta.deadline, stamp, base, target.replay) is None:
-            return False
-    if table.dirty and table.dirty.get(key):
-        # An earlier deadline change is still waiting to be replicated. Replicate the whole record instead.
-        table.dirty[key] = 0
-    return True
+cdef bint builds_on_record(Table table, IncomingDelta* delta) noexcept:
+    """Return whether the key's record is the base of a delta, and older."""
+    cdef Argument* key = &delta.key
+    cdef Record* record = table.find_in(slot_of(key.ptr, key.size), hash_of(key.ptr, key.size), key.ptr, key.size)
+    return record != NULL and is_same_stamp(record_stamp(table, record), delta.base) and is_later_stamp(delta.stamp, delta.base)

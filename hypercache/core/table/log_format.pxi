@@ -1,7 +1,8 @@
 # On-disk format of records: ReplicateData frames of version 0x02, with a LogBatch frame after each batch.
 #
 # `hypercache.persistence` is the reference implementation. This file handles the common cases: setting a string or a packed
-# collection, and deleting a key. It stops at any other frame and at any damage, which Python then handles or reports.
+# collection, deleting a key, and deltas (`peers/deltas.pxi`). It stops at any other frame and at any damage, which Python then
+# handles or reports.
 #
 # Numbers are big-endian; sizes are in bytes:
 #
@@ -120,34 +121,100 @@ cdef inline uint64_t ttl_ns(int64_t deadline, uint64_t clock) noexcept nogil:
     return <uint64_t>TTL_MAX_NS if life > TTL_MAX_NS // NS_PER_MS else <uint64_t>life * NS_PER_MS
 
 
-cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1:
-    """Append the frame of a record. Return False if Python must encode it."""
-    cdef size_t key_bytes = key_size(record), value_bytes = serialized_size(record), size
-    cdef uint8_t* ptr
-    if record.value_size == OBJECT or value_bytes > LOG_VALUE_MAX_BYTES:
-        return False
-    size = RECORD_HEAD_BYTES + frames.store_size + key_bytes + value_bytes
-    ptr = <uint8_t*>reserve(&frames.out, FRAME_HEAD_BYTES + size)
+cdef uint8_t* begin_frame(FrameWriter* frames, uint8_t flags, size_t size) except NULL:
+    """Append a frame with `size` bytes of payload, up to its number. Return the payload, for `end_frame`."""
+    cdef uint8_t* ptr = <uint8_t*>reserve(&frames.out, FRAME_HEAD_BYTES + size)
     hc_put32(ptr, MAGIC)
     ptr[4] = RECORD_FRAME >> 8
     ptr[5] = RECORD_FRAME & 255
     hc_put32(ptr + 6, <uint32_t>size)
     frames.out.size += FRAME_HEAD_BYTES + size
     ptr += FRAME_HEAD_BYTES
-    ptr[0] = NUMBERED_STAMPED
+    ptr[0] = flags
     hc_put32(ptr + 1, frames.count)
-    hc_put64(ptr + 5, record.clock)
-    hc_put64(ptr + 13, origin_of(record, own))
-    ptr[21] = SET_TYPED_RECORD if is_typed(record) else SET_RECORD
-    ptr[22] = frames.store_size
+    frames.count += 1
+    return ptr
+
+
+cdef inline int end_frame(uint8_t* payload) except -1:
+    hc_put32(payload - 4, <uint32_t>crc32_of(payload, hc_u32(payload - 8)))
+    return 0
+
+
+cdef inline uint8_t* begin_record(
+    FrameWriter* frames, uint8_t operation, Stamp stamp, size_t key_bytes, size_t value_bytes, int64_t deadline
+) except NULL:
+    """Like `begin_frame`, but fill the payload up to the key."""
+    cdef uint8_t* ptr = begin_frame(frames, NUMBERED_STAMPED, RECORD_HEAD_BYTES + frames.store_size + key_bytes + value_bytes)
+    hc_put64(ptr + 5, stamp.clock)
+    hc_put64(ptr + 13, stamp.origin)
+    ptr[21], ptr[22] = operation, frames.store_size
     hc_put32(ptr + 23, <uint32_t>key_bytes)
     hc_put32(ptr + 27, <uint32_t>value_bytes)
-    hc_put64(ptr + 31, ttl_ns(deadline_of(record), record.clock))
+    hc_put64(ptr + 31, ttl_ns(deadline, stamp.clock))
     memcpy(ptr + RECORD_HEAD_BYTES, frames.store, frames.store_size)
+    return ptr
+
+
+cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1:
+    """Append the frame of a record. Return False if Python must encode it."""
+    cdef size_t value_bytes = serialized_size(record)
+    cdef uint8_t operation = SET_TYPED_RECORD if is_typed(record) else SET_RECORD
+    cdef uint8_t* ptr
+    if record.value_size == OBJECT or value_bytes > LOG_VALUE_MAX_BYTES:
+        return False
+    ptr = begin_record(
+        frames, operation, Stamp(record.clock, origin_of(record, own)), key_size(record), value_bytes, deadline_of(record)
+    )
     serialize_record(record, ptr + RECORD_HEAD_BYTES + frames.store_size)
-    hc_put32(ptr - 4, <uint32_t>crc32_of(ptr, size))
-    frames.count += 1
+    end_frame(ptr)
     return True
+
+
+cdef bint add_deletion_frame(FrameWriter* frames, store, Table table, bytes key) except -1:
+    """Append the tombstone of a missing key. Return False if it has none."""
+    cdef uint8_t* ptr
+    stamp = tombstone_of(table, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)), key, PyBytes_GET_SIZE(key))
+    if stamp is None or stamp <= store.floor:
+        return False
+    ptr = begin_record(frames, DELETE_RECORD, unboxed_stamp(stamp), PyBytes_GET_SIZE(key), 0, 0)
+    memcpy(ptr + RECORD_HEAD_BYTES + frames.store_size, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+    end_frame(ptr)
+    return True
+
+
+cdef bint add_delta_frames(FrameWriter* frames, store, Chain chain, Record* record, logged) except -1:
+    """Append the steps since a large value's logged version. Return False if those are unknown, or the full value is shorter."""
+    cdef OperationLog log = operation_log_of(store)
+    cdef Py_ssize_t index = chain.index_of(unboxed_stamp(logged.of(store.name, chain.key)))
+    cdef size_t end
+    cdef IncomingDelta delta
+    cdef uint8_t* ptr
+    if index < 0 or chain.commands_of(index, chain.count).size >= content_size(record):
+        return False
+    while <size_t>index < chain.count:
+        end = log.merged_end(chain, index)
+        delta = chain_delta(chain, index, end, Argument(frames.store, frames.store_size), deadline_of(record))
+        ptr = begin_frame(frames, DELTA_FLAGS, NUMBERED_BYTES + delta_size(&delta))
+        write_delta(&delta, LOGGED_DELTA_OPERATION, ptr + NUMBERED_BYTES)
+        end_frame(ptr)
+        index = end
+    logged.record_sent(store.name, chain.key, boxed_stamp(chain.stamp), is_full_value=True)
+    return True
+
+
+cdef bint add_key_frames(FrameWriter* frames, store, Table table, OperationLog log, bytes key, logged) except -1:
+    """Append a changed key's record, deltas or tombstone. Return False if Python must encode it."""
+    cdef Record* record = table.find(key)
+    cdef Chain chain
+    if record == NULL:
+        return add_deletion_frame(frames, store, table, key)
+    if table.has_expired(record):
+        return False
+    chain = log.chain_to(key, record_stamp(table, record)) if log.used_bytes else None
+    if chain is None:
+        return add_frame(frames, record, table.own)
+    return logged is not None and add_delta_frames(frames, store, chain, record, logged)
 
 
 cdef int begin_frames(FrameWriter* frames, bytes store, uint32_t count, Py_ssize_t maximum) except -1:
@@ -191,25 +258,27 @@ def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize
         free(frames.out.ptr)
 
 
-def frames_of_keys(Table table not None, bytes store not None, uint32_t count, Py_ssize_t maximum, changes):
+def frames_of_keys(store, bytes name not None, uint32_t count, Py_ssize_t maximum, changes, logged):
     """Encode the current records of changed keys.
 
     Args:
-        table: the store's table.
-        store: the store's name.
+        store: the store.
+        name: its name.
         count: number of records already in the batch.
         maximum: stop at this many bytes.
         changes: iterator of keys, each with its `hypercache.changes.outbox.Change`.
+        logged: the `hypercache.changes.acked_stamps.AcknowledgedStamps` of the log; None to leave deltas to Python.
 
     Returns:
         The frames, their number, and the first (key, change) that Python must encode, or None.
     """
     cdef FrameWriter frames
-    cdef Record* record
+    cdef Table table = <Table?>store.table
+    cdef OperationLog log = operation_log_of(store)
     cdef bytes key
     cdef object change, last = None
     cdef bint whole = False
-    begin_frames(&frames, store, count, maximum)
+    begin_frames(&frames, name, count, maximum)
     try:
         left = None
         while not is_full(&frames):
@@ -220,8 +289,7 @@ def frames_of_keys(Table table not None, bytes store not None, uint32_t count, P
             if change is not last:
                 last = change
                 whole = not change.follows
-            record = table.find(key) if whole else NULL
-            if record == NULL or table.has_expired(record) or not add_frame(&frames, record, table.own):
+            if not (whole and add_key_frames(&frames, store, table, log, key, logged)):
                 break
             left = None
         return PyBytes_FromStringAndSize(frames.out.ptr, frames.out.size), frames.count - count, left
@@ -273,7 +341,7 @@ def whole_batches(bytes data not None, size_t pos, uint64_t base, uint64_t durab
     return end, durable
 
 
-def load_records(dict stores not None, bytes data not None, size_t pos, size_t stop, int limit):
+def load_records(dict stores not None, bytes data not None, size_t pos, size_t stop, int limit, replay):
     """Load records into their stores, skipping those that are not newer than the stored version.
 
     Args:
@@ -282,18 +350,20 @@ def load_records(dict stores not None, bytes data not None, size_t pos, size_t s
         pos: offset of the first record.
         stop: end of the last batch.
         limit: maximum number of records.
+        replay: runs the commands of deltas that the core cannot run (`hypercache.store.replica.Replay`).
 
     Returns:
         The offset reached, the number of records and their highest stamp. If neither `limit` nor `stop` was reached, Python must
-        read the next record.
+        read the next record. The number is -1 if that record is a delta whose commands have failed.
     """
     cdef const uint8_t* start = <const uint8_t*>PyBytes_AS_STRING(data)
     cdef const uint8_t* frame
-    cdef const uint8_t* name = NULL
-    cdef uint8_t name_size = 0
+    cdef Argument name, last_name = Argument(NULL, 0)
     cdef RecordApplier filling = None
-    cdef size_t length, key_bytes, value_bytes
-    cdef uint64_t clock, origin, life, clock_max = 0, origin_max = 0
+    cdef size_t length, key_bytes = 0, value_bytes = 0
+    cdef Stamp stamp, latest = Stamp(0, 0)
+    cdef IncomingDelta delta
+    cdef int64_t deadline
     cdef int count = 0
     if stop > <size_t>PyBytes_GET_SIZE(data):
         raise ValueError("a batch extends past the end of the data")
@@ -306,32 +376,35 @@ def load_records(dict stores not None, bytes data not None, size_t pos, size_t s
             pos += FRAME_HEAD_BYTES + length
             continue
         frame += FRAME_HEAD_BYTES
-        if length < RECORD_HEAD_BYTES or frame[0] != NUMBERED_STAMPED:
+        if length < RECORD_HEAD_BYTES:
             break
-        key_bytes, value_bytes = hc_u32(frame + 23), hc_u32(frame + 27)
-        if key_bytes > KEY_MAX_BYTES or RECORD_HEAD_BYTES + frame[22] + key_bytes + value_bytes != length:
+        stamp = Stamp(hc_u64(frame + 5), hc_u64(frame + 13))
+        if frame[0] == NUMBERED_STAMPED:
+            key_bytes, value_bytes = hc_u32(frame + 23), hc_u32(frame + 27)
+            if key_bytes > KEY_MAX_BYTES or RECORD_HEAD_BYTES + frame[22] + key_bytes + value_bytes != length:
+                break
+            name = Argument(<const char*>frame + RECORD_HEAD_BYTES, frame[22])
+        elif frame[0] == DELTA_FLAGS and parse_delta(frame + 21, length - 21, stamp, LOGGED_DELTA_OPERATION, &delta):
+            name = delta.store
+        else:
             break
-        if name == NULL or name_size != frame[22] or memcmp(name, frame + RECORD_HEAD_BYTES, name_size):
-            name, name_size = frame + RECORD_HEAD_BYTES, frame[22]
-            filling = applier_for(stores, <const char*>name, name_size)
+        if filling is None or not is_same(&name, &last_name):
+            last_name, filling = name, applier_for(stores, name.ptr, name.size)
             if filling is None:
                 break
-        clock, origin, life = hc_u64(frame + 5), hc_u64(frame + 13), hc_u64(frame + 31)
-        if not filling.apply(
-            frame[21],
-            <const char*>frame + RECORD_HEAD_BYTES + name_size,
-            key_bytes,
-            value_bytes,
-            deadline_from(life, clock) if life else 0,
-            clock,
-            origin,
-        ):
+        if frame[0] == NUMBERED_STAMPED:
+            deadline = deadline_from(hc_u64(frame + 31), stamp.clock) if hc_u64(frame + 31) else 0
+            if not filling.apply(frame[21], name.ptr + name.size, key_bytes, value_bytes, deadline, stamp.clock, stamp.origin):
+                break
+        elif not filling.accepts_delta(&delta):
             break
-        if clock > clock_max or (clock == clock_max and origin > origin_max):
-            clock_max, origin_max = clock, origin
+        elif not filling.apply_logged_delta(&delta, replay):
+            return pos, -1, 0
+        if is_later_stamp(stamp, latest):
+            latest = stamp
         count += 1
         pos += FRAME_HEAD_BYTES + length
-    return pos, count, stamp_from(clock_max, origin_max)
+    return pos, count, boxed_stamp(latest)
 
 
 cdef RecordApplier applier_for(dict stores, const char* name, size_t size):
@@ -348,15 +421,25 @@ cdef class RecordApplier:
     """Applies records to a store without journaling them (`hypercache.store.replica.apply_put`, `apply_delete`)."""
 
     cdef Table table
-    cdef object tombstones
+    cdef object store, tombstones
     cdef bint has_tombstones
     cdef uint64_t floor_clock, floor_origin
 
     def __cinit__(self, store):
-        self.table = store.table
+        self.store, self.table = store, store.table
         self.tombstones = self.table.deleted
         self.has_tombstones = bool(self.tombstones.count or self.tombstones.floors)
         self.floor_clock, self.floor_origin = store.floor >> 64, store.floor & 0xFFFFFFFFFFFFFFFF
+
+    cdef bint accepts_delta(self, IncomingDelta* delta) noexcept:
+        """Return whether a delta builds on the stored version."""
+        return is_later_stamp(delta.base, Stamp(self.floor_clock, self.floor_origin)) and builds_on_record(self.table, delta)
+
+    cdef bint apply_logged_delta(self, IncomingDelta* delta, replay) except -1:
+        """Apply an accepted delta. Return False if its commands do not run."""
+        # Python leaves a tombstone if the value has expired.
+        self.has_tombstones = self.has_tombstones or delta.deadline != 0
+        return apply_delta(self.store, self.table, delta, replay)
 
     cdef int apply(
         self, int operation, const char* key, size_t size, size_t value_bytes, int64_t deadline, uint64_t clock, uint64_t origin

@@ -136,6 +136,10 @@ class StoreLog(Sink):
         """Queue keys replicated from other nodes."""
         self._pending_of(store).keys.add_copies(None, keys)
 
+    def dropped(self, store: Store) -> None:
+        """Forget the logged versions of large values, because the next snapshot lacks those of the slot."""
+        self._acknowledged.stamps.clear()
+
     def on_iteration_end(self) -> None:
         """Write this reactor iteration's changes, unless the disk is busy."""
         if not self._busy:
@@ -434,7 +438,7 @@ def _add_changes(
         changes = iter(pending.keys.pop_group()[1].items() if pending.keys else ())
         while True:
             before = batch.size
-            special = batch.put_changed(store, name, changes)
+            special = batch.put_changed(store, name, changes, acknowledged)
             if special is not None:
                 _add(batch, store, name, *special, acknowledged)
             elif batch.size - before < PERSIST_BATCH_BYTES:
@@ -449,7 +453,8 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
     record = store.record(key)
     if record is not None:
         stamp = record.stamp
-        large = record.size >= DELTA_VALUE_MIN_BYTES and store.conflict_resolver is None
+        # A merged delta applies only to its base, so every logged version that a chain passes through must be recorded.
+        large = record.size >= DELTA_VALUE_MIN_BYTES or store.operation_log.leads_to(key, stamp)
         if change.follows and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
         elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
@@ -466,13 +471,12 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
 
 
 def _add_deltas(batch: Batch, store: Store, name: bytes, key: bytes, record: Record, logged_stamp: int) -> bool:
-    """Log a large value as the commands applied since its logged version. Return False if those are unknown or too large.
-
-    Each command gets its own record, because a snapshot may contain the value as it was between two of them.
-    """
-    steps = store.operation_log.steps(key, logged_stamp, record.stamp) if logged_stamp else None
-    if steps is None or sum([each.size for each in steps]) >= record.size:
+    """Log a large value as the commands applied since its logged version. Return False if those are unknown or too large."""
+    if not logged_stamp or store.conflict_resolver is not None:
         return False
-    for each in steps:
-        batch.add_delta(name, key, record.deadline, each)
+    deltas = store.operation_log.deltas(key, logged_stamp, record.stamp, merged=True)
+    if deltas is None or sum([len(commands) for _, _, commands in deltas]) >= record.size:
+        return False
+    for each in deltas:
+        batch.put_delta(name, key, record.deadline, each)
     return True

@@ -30,10 +30,11 @@ from hypercache.wire.schema import declare
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from hypercache.changes.acked_stamps import AcknowledgedStamps
     from hypercache.changes.outbox import Change
     from hypercache.persistence.disk import Disk
     from hypercache.store import Store
-    from hypercache.store.operation_log import LoggedOperation
+    from hypercache.store.operation_log import Delta, LoggedOperation
     from hypercache.store.table import Frozen, Row
 
 if COMPILED:
@@ -109,15 +110,17 @@ class Batch:
         self._add_frames(frames, count)
         return rows if rows or count else None
 
-    def put_changed(self, store: Store, name: bytes, changes: Iterator[tuple[bytes, Change]]) -> tuple[bytes, Change] | None:
+    def put_changed(
+        self, store: Store, name: bytes, changes: Iterator[tuple[bytes, Change]], logged: AcknowledgedStamps | None = None
+    ) -> tuple[bytes, Change] | None:
         """Add the current records of changed keys, until `PERSIST_BATCH_BYTES` are added.
 
-        Returns the first key that the caller must handle itself, with its change, or None.
+        ``logged`` has the versions of large values on which deltas can build. Returns the first key that the caller must handle
+        itself, with its change, or None.
         """
         if not COMPILED or store.has_vectors:
             return next(changes, None)
-        table: Any = store.table  # the compiled table, which stores declare as its Python equivalent
-        frames, count, left = frames_of_keys(table, name, self.count, PERSIST_BATCH_BYTES, changes)
+        frames, count, left = frames_of_keys(store, name, self.count, PERSIST_BATCH_BYTES, changes, logged)
         self._add_frames(frames, count)
         return left
 
@@ -133,10 +136,15 @@ class Batch:
         message = ReplicateData(_EXPIRE, ttl_of(deadline, stamp), store.decode(), key, b"")
         self._add_extended(message, stamp, More(follows=follows))
 
+    def put_delta(self, store: bytes, key: bytes, deadline: int, delta: Delta) -> None:
+        """Add a delta: commands that changed a large value."""
+        follows, stamp, commands = delta
+        message = ReplicateData(_APPLY, ttl_of(deadline, stamp), store.decode(), key, commands)
+        self._add_extended(message, stamp, More(follows=follows))
+
     def add_delta(self, store: bytes, key: bytes, deadline: int, change: LoggedOperation) -> None:
-        """Add a delta: a command that changed a large value."""
-        message = ReplicateData(_APPLY, ttl_of(deadline, change.stamp), store.decode(), key, bulks(change.command))
-        self._add_extended(message, change.stamp, More(follows=change.follows))
+        """Like `put_delta`, for one decoded command."""
+        self.put_delta(store, key, deadline, (change.follows, change.stamp, bulks(change.command)))
 
     def begun(self, store: bytes, created: int, stamp: int) -> None:
         """Add a marker that the store was created at log index ``created``. It voids the records of earlier incarnations."""

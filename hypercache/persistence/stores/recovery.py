@@ -47,6 +47,7 @@ if COMPILED:
 
 _STEP_COUNT: Final = 1024
 _COMPILED_STEP_COUNT: Final = 8192
+_NOT_REPLAYED: Final = "a logged command cannot be replayed"
 _SET: Final = int(Operation.SET)
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
@@ -367,7 +368,11 @@ class StoreRecovery:
                     continue
                 break
             while reader.at < stop:
-                reader.at, count, stamp = load_records(self._by_name, reader.data, reader.at, stop, _COMPILED_STEP_COUNT)
+                reader.at, count, stamp = load_records(
+                    self._by_name, reader.data, reader.at, stop, _COMPILED_STEP_COUNT, self._replay
+                )
+                _require(count >= 0, reader.offset, _NOT_REPLAYED)
+                self._forget_received()
                 self.records += count
                 self.stamp = max(self.stamp, stamp)
                 self.bytes_read = base + reader.offset
@@ -428,7 +433,7 @@ class StoreRecovery:
         if operation == _APPLY and more is not None and more.follows:
             local_stamp = store.table.stamp_of(key)
             if store.apply_commands(key, message.value, deadline_of(message.ttl, stamp), stamp, more.follows, self._replay) is None:
-                _require(local_stamp != more.follows, offset, "a logged command cannot be replayed")
+                _require(local_stamp != more.follows, offset, _NOT_REPLAYED)
                 self.orphans += 1
                 store.apply_delete(key, stamp)
         elif operation == _APPLY:

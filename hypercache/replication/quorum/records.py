@@ -10,7 +10,6 @@ from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES, QUORUM_PULL_BYTES
-from hypercache.resp.replies import bulks
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import Message, Status
 from hypercache.wire.kinds import length, rest, text, u32, u64
@@ -173,10 +172,10 @@ def serve_pull(
 def logged_operation(store: Store, key: bytes, follows: int) -> QuorumRecord | None:
     """Return a delta from the stamp ``follows`` to the current record, or None if it is unknown or not much smaller."""
     record = store.record(key)
-    commands = store.operation_log.since(key, follows, record.stamp) if record is not None else None
+    commands = store.operation_log.commands_since(key, follows, record.stamp) if record is not None else None
     if record is None or commands is None:
         return None
-    value = follows.to_bytes(_STAMP_BYTES, "big") + b"".join(map(bulks, commands))
+    value = follows.to_bytes(_STAMP_BYTES, "big") + commands
     if len(value) >= record.size // 2:
         return None
     return entry(DELTA, key, record.stamp, record.deadline, value)

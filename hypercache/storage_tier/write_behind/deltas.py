@@ -7,7 +7,7 @@ and ends early once the deltas add up to that size.
 from __future__ import annotations
 
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -17,7 +17,6 @@ from hypercache.limits import (
     STORAGE_LONG_MIN_SECONDS,
     STORAGE_LONG_PER_SECOND_BYTES,
 )
-from hypercache.resp.replies import bulks
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 
@@ -30,6 +29,9 @@ if TYPE_CHECKING:
     from hypercache.store.replica import Record
 
     Name = tuple[str, bytes, bool]
+
+_STEP_BYTES: Final = 200
+"""Approximate size of a queued delta, excluding its commands."""
 
 
 class _LargeValue(msgspec.Struct):
@@ -62,13 +64,13 @@ class LargeValues:
             return self.full_change(store, key, record)
         if state.stamp == record.stamp:
             return None
-        deltas = store.operation_log.steps(key, state.stamp, record.stamp) if state.stamp else None
+        deltas = store.operation_log.deltas(key, state.stamp, record.stamp, merged=False) if state.stamp else None
         if deltas is not None:
-            size = state.size + sum([each.size for each in deltas])
+            commands = b"".join([each for _, _, each in deltas])
+            size = state.size + len(commands) + len(deltas) * _STEP_BYTES
             if size < record.size:
                 follows, state.stamp, state.size = state.stamp, record.stamp, size
-                self.lagging.setdefault(name, deltas[0].stamp)
-                commands = b"".join([bulks(each.command) for each in deltas if each.command])
+                self.lagging.setdefault(name, deltas[0][1])
                 return QueuedChange(0, StoredRecord(store.name, key, commands, record.deadline, record.stamp), Kind.DELTA, follows)
         elif not state.stamp and self._clock.seconds() < state.due:
             state.stamp, state.size = record.stamp, 0

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.persistence.disk import Disk
+    from hypercache.resp.table import CommandTable
     from hypercache.store import Store
 
 NODE = 7
@@ -198,9 +199,9 @@ class StoreNode:
         return held_by(store)
 
 
-def client_of(node: StoreNode) -> EngineClient:
+def client_of(node: StoreNode, table: CommandTable | None = None) -> EngineClient:
     """Return a client of a node's stores. Its writes do not end the reactor iteration."""
-    client = EngineClient()
+    client = EngineClient(table=table)
     client.keyspace = client.server.keyspace = node.keyspace
     client.server.saving = node.kept
     client.now_ms = node.now_ms

@@ -32,7 +32,7 @@ VALUES: Final = {
     "z": (f"ZADD z {NUMBERS[:3490]}", "ZADD z #.5 #|ZADD z GT # #|ZINCRBY z # #|ZREM z #|ZREMRANGEBYRANK z 0 0|ZPOPMAX z"),
     "x": (f"XADD x * f {'v' * 20_000}", "XADD x * f # g #|XADD x MAXLEN ~ 900 * f #"),
 }
-PYTHON_COMMANDS: Final = "LSET l 0 #|LINSERT l BEFORE # #|HSETNX h x# #|XGROUP CREATE x g# 0|XSETID x 9999999999999-#|APPEND t #"
+PYTHON_COMMANDS: Final = "LMOVE l l LEFT RIGHT|XGROUP CREATE x g# 0|XSETID x 9999999999999-#"
 
 
 def fail(command: str, error: Exception) -> None:
@@ -92,7 +92,7 @@ def compiled_forms() -> list[str]:
 @pytest.mark.parametrize(("count", "replicas"), [(3, 3), (3, 2)])
 def test_the_core_sends_and_applies_deltas_of_every_type(net: Network, count: int, replicas: int) -> None:
     cluster = Large(net, count, replicas)
-    cluster.run_random([*compiled_forms(), "XADD n MAXLEN 5 * f #", "DEL n"], 60)
+    cluster.run_random([*compiled_forms(), "APPEND t #", "SETBIT t # 1", "XADD n MAXLEN 5 * f #", "DEL n"], 60)
     cluster.assert_same()
     assert (cluster.replayed, cluster.feed.failures) == ([], 0)
     sizes = {key: cluster.store.table.size_of(key) for key in cluster.keys}
@@ -107,8 +107,16 @@ def test_python_runs_the_other_commands_and_incomplete_units(net: Network, is_sp
         net.change = frame_by_frame
     cluster.run_random(compiled_forms() + PYTHON_COMMANDS.split("|"), 60)
     cluster.assert_same()
-    assert any(b"RPUSH" in each.split()[:3] for each in cluster.replayed) is is_split
-    assert any(b"APPEND" in each.upper() for each in cluster.replayed)
+    assert {each.split()[2].upper() for each in cluster.replayed} == {b"LMOVE", b"XGROUP", b"XSETID"}
+    assert cluster.feed.failures == 0
+
+
+def test_value_that_is_shorter_than_its_delta_is_sent_in_full_and_is_the_next_base(net: Network) -> None:
+    cluster = Large(net)
+    for commands in ([f"SETRANGE t 0 {'w' * 15_000}", *[f"LSET l 0 {'w' * 1000}"] * 30], ["APPEND t !", "RPUSH l a"]):
+        cluster.run(*commands)
+        assert cluster.told()
+        cluster.assert_same()
     assert cluster.feed.failures == 0
 
 
@@ -150,7 +158,7 @@ def test_replica_without_the_base_applies_nothing_and_gets_full_values(net: Netw
 def test_delta_that_fails_halfway_is_not_run_again(net: Network) -> None:
     cluster = Large(net)
     cluster.reader.applier.replay = lambda *_: cluster.replayed.append(b"failed")
-    cluster.run("RPUSH l a", "LSET l 0 b")
+    cluster.run("RPUSH l a", "LMOVE l l LEFT RIGHT")
     assert cluster.told()
     cluster.assert_same()
     assert (cluster.replayed.count(b"failed"), cluster.feed.failures) == (1, 1)

@@ -1,4 +1,4 @@
-# Very large collections decoded straight into the core's classes.
+# Large collections decoded straight into the core's classes.
 #
 # A replica is blocked while it decodes a value. By way of Python objects that takes about a second per million elements, which is
 # long enough for its peers to suspect it.
@@ -38,18 +38,19 @@ cdef inline bint unpack_score(const uint8_t** cursor, const uint8_t* end, double
 
 
 cdef object decode_large(const uint8_t* data, size_t size):
-    """Return an encoded set, hash or sorted set whose array has more than 65,535 items.
+    """Return an encoded list, set, hash or sorted set that has too many elements to be packed.
 
     Returns None for any other input, damaged input included: `hypercache.values.decoded` decodes it or raises the error.
     """
     cdef uint32_t count
-    cdef int code
-    if size < 6 or data[1] != ARRAY_32:
+    cdef int code, width
+    if size < 6 or data[1] not in (ARRAY_16, ARRAY_32) or not LIST_CODE <= data[0] <= HASH_CODE:
         return None
-    code, count = data[0], hc_u32(data + 2)
-    if count <= 0xFFFF or not SET_CODE <= code <= HASH_CODE or (code != SET_CODE and count & 1):
+    code, count = data[0], hc_u32(data + 2) if data[1] == ARRAY_32 else data[2] << 8 | data[3]
+    width = 1 if code in (LIST_CODE, SET_CODE) else 2
+    if count % width or count // width <= COMPACT_MAX_COUNT:
         return None
-    return large_from_items(code, data + 6, data + size, count if code == SET_CODE else count // 2)
+    return large_from_items(code, data + (6 if data[1] == ARRAY_32 else 4), data + size, count // width)
 
 
 cdef object large_from_items(int code, const uint8_t* data, const uint8_t* end, size_t length):

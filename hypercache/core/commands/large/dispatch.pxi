@@ -149,23 +149,20 @@ cdef int commit_in_place(
     """
     cdef Table table = engine.table
     cdef int64_t weight
-    cdef object follows = None
-    cdef bytes name = None
+    cdef Stamp base = record_stamp(table, record)
+    cdef bytes name
     if type(value) is not Stream and not len(value):
         return remove_key(engine, key, slot, hashed)
     weight = collection_memory(value)
-    if table.dirty is not None:
-        name = bytes_of(key)
-        if weight >= _DELTA_MIN_BYTES:
-            # Replicas and the log get only the command, not the whole value.
-            follows = stamp_from(record.clock, origin_of(record, table.own))
     table.clock += 1
     if record.key_size & FOREIGN or not restamp(table, slot, record, value, weight, table.clock):
         table.put(bytes_of(key), value, deadline_of(record), stamp_from(table.clock, table.own), True)
-    if name is not None:
+    if table.dirty is not None:
+        name = bytes_of(key)
         table.dirty[name] = 0
-        if follows is not None:
-            engine.store.operation_log.note(name, follows, stamp_from(table.clock, table.own), by)
+        if weight >= _DELTA_MIN_BYTES:
+            # Replicas and the log get only the command, not the whole value.
+            operation_log_of(engine.store).add_command(name, base, Stamp(table.clock, table.own), by)
     return 0
 
 
@@ -177,12 +174,17 @@ cdef bint restamp(Table table, uint32_t slot, Record* record, object value, int6
     table.account(<Py_ssize_t>(weight - stored.weight))
     stored.weight = weight
     memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
+    mark_changed(table, slot, record, clock)
+    return True
+
+
+cdef inline void mark_changed(Table table, uint32_t slot, Record* record, uint64_t clock) noexcept:
+    """Give a record that has changed in place a new clock, and count the write."""
     record.clock = clock
     table.count_use(record)
     note_change(table, record)
     table.changes += 1
     child_at(child_at(&table.root, slot >> 7), slot & 127).version = table.changes
-    return True
 
 
 cdef inline bint is_small_again(int64_t count, int64_t weight) noexcept nogil:
