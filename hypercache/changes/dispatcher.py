@@ -25,7 +25,13 @@ class Sink:
 
     Within one dispatch the order is `flushed`, `changed`, `received`, `invalidated`. A store of level `raft` reports only
     `invalidated` and `flushed`.
+
+    Attributes:
+        is_direct: whether the event loop may report changes and end the iteration itself, between two rounds. Such a sink must
+            not need the reactor to run afterwards, except for its timers.
     """
+
+    is_direct = False
 
     def wants_changes(self, store: Store) -> bool:
         """Return True if this sink needs the store's changed keys."""
@@ -72,6 +78,7 @@ class Changes:
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
+        on_changes: called with each store whose changes `drain` reports.
     """
 
     def __init__(self, keyspace: Keyspace, clock: IReactorTime) -> None:
@@ -91,6 +98,7 @@ class Changes:
         self._awaited: Callable[[], object] = _never
         self.script_suspended: Callable[[], bool] = _never
         self.plans: dict[Any, Any] = {}
+        self.on_changes: Callable[[Store], object] = _ignore
 
     def add(
         self, sink: Sink, *, received: bool = True, invalidated: bool = False, awaited: Callable[[], object] | None = None
@@ -129,6 +137,7 @@ class Changes:
     def close(self) -> None:
         """Stop reporting changes, including those already journaled."""
         self._closed = True
+        self.plans.clear()
 
     def _start_journals(self) -> None:
         self._keyspace.start_journals(
@@ -137,9 +146,27 @@ class Changes:
 
     def is_sole_reader(self, sink: Sink, store: Store) -> bool:
         """Return True if ``sink`` may read the store's journal directly: no other sink needs it and no dispatch is pending."""
-        if self._scheduled or self._reported or self._invalidation_sinks:
-            return False
-        return not any(each is not sink and each.wants_changes(store) for each in self._sinks)
+        return self.other_readers(sink, store) == []
+
+    def other_readers(self, sink: Sink, store: Store) -> list[Sink] | None:
+        """Return the other sinks that need a store's changes, for `report_directly`. Return None if it takes a dispatch."""
+        if self._scheduled or self._reported or self._invalidation_sinks or self._closed:
+            return None
+        others = [each for each in self._sinks if each is not sink and each.wants_changes(store)]
+        return others if all(each.is_direct for each in others) else None
+
+    def report_directly(self, store: Store, sinks: list[Sink]) -> None:
+        """Pass a store's journals to the `other_readers` and end their iteration, without a dispatch by the reactor."""
+        if store.dirty:
+            whole, deadlines = drain_journal(store)
+            for sink in sinks:
+                sink.changed(store, whole, deadlines)
+        if store.received and self._received_sinks == sinks:
+            keys, store.received = store.received, {}
+            for sink in sinks:
+                sink.received(store, keys)
+        for sink in sinks:
+            sink.on_iteration_end()
 
     def dispatch_if_changed(self) -> None:
         """Schedule a dispatch for the end of this reactor iteration if anything changed."""
@@ -186,11 +213,13 @@ class Changes:
                     sink.flushed(store, store.floor)
             if store.dirty and include_local:
                 self._reported = True
+                self.on_changes(store)
                 whole, deadlines = drain_journal(store)
                 for sink in self._sinks:
                     sink.changed(store, whole, deadlines)
             if store.received:
                 self._reported = True
+                self.on_changes(store)
                 keys, store.received = store.received, {}
                 for sink in self._received_sinks:
                     sink.received(store, keys)
@@ -238,6 +267,10 @@ class Changes:
         for sink in self._sinks:
             sink.flushing(store)
         self.schedule_dispatch()
+
+
+def _ignore(store: Store) -> None:
+    pass
 
 
 def _never() -> bool:

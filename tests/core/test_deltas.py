@@ -25,7 +25,7 @@ from tests.resp.execution.test_engine_parity import PythonClient, everything_of
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
-LOG: Final = ("mode=log", "fsync=everysec")
+LOG: Final = ("mode=log", "fsync=everysec", "segment=256kb")
 NUMBERS: Final = " ".join(map(str, range(1000)))
 EDITS: Final = (
     "APPEND k #|SETRANGE k # #|SETRANGE k @ ab|SETBIT k # 1|SETBIT k # 0|SETBIT k @ 1|SETBIT k @ 0"

@@ -408,7 +408,7 @@ cdef class EventLoop:
         try:
             for table in changed:
                 if table.change_sender is not None:
-                    table.change_sender.send_journal(table)
+                    table.change_sender.flush_journals(table)
             for table, each in changed.items():
                 if table.change_sender is None or table.change_sender.has_left(table):
                     self.fast_path_only = False

@@ -1,7 +1,7 @@
 # Replication fast path: sends one store's changes to the replicas' sockets, as one unit each: its deltas, and one batch.
 #
-# The replicator calls it at the end of an iteration, whichever other sinks get the changes. If there are none, the event loop calls
-# it directly. Each message enters the replica's send window like any other, so Python handles all failures.
+# The replicator calls it at the end of an iteration, whichever other sinks get the changes. If there are none but the log, the event
+# loop calls it directly. Each message enters the replica's send window like any other, so Python handles all failures.
 # `hypercache.replication.stream.unit_feed` is the reference implementation, and sends all other units.
 
 from hypercache.limits import REQUEST_TIMEOUT_SECONDS, UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
@@ -113,34 +113,66 @@ cdef class ChangeSender:
     """
 
     cdef dict plans, stores
-    cdef object changes, plan_for, next_round, traced, deletion_of
+    cdef object changes, plan_for, route_for, complete_plan, next_round, traced, deletion_of
     cdef object make_change, make_keys, make_sent
 
     def __cinit__(self, dict stores not None, changes, replicator, traced, deletion_of, make_change, make_keys, make_sent):
         self.changes, self.plans, self.traced, self.deletion_of = changes, changes.plans, traced, deletion_of
         self.plan_for, self.next_round = replicator.plan_for, replicator.next_round
+        self.route_for, self.complete_plan = replicator.route_for, replicator.complete_plan
         self.stores, self.make_change, self.make_keys, self.make_sent = stores, make_change, make_keys, make_sent
 
     cpdef send_journal(self, Table table, bint requests_acks=False):
         """Send a table's whole journal and empty it, or leave all of it to Python. ``requests_acks`` is as for `send`."""
         cdef ReplicationPlan plan
-        cdef dict dirty = table.dirty
-        if not dirty or table.received or table.invalidated or self.traced.traces or self.changes.script_suspended():
+        if not table.dirty or not self.has_only_changes_of(table) or table.received:
             return
-        for store in self.stores.values():
-            # A transaction may have changed both stores.
-            if store.table is not table and store.table.dirty:
-                return
         plan = self.plans.get(table)
         if plan is None or plan.replicas != plan.store.replicas:
             plan = self.plan_for(table)
             if plan is None:
                 return
             self.plans[table] = plan
+        if self.send_dirty(plan, table.dirty, requests_acks):
+            table.dirty.clear()
+
+    cpdef flush_journals(self, Table table):
+        """Like `send_journal`, and also pass the table's journals to the log. Only the event loop may call it, between rounds."""
+        cdef ReplicationPlan plan
+        cdef tuple route = self.plans.get((table,))
+        if route is None:
+            route = self.route_for(table)
+            if route is None:
+                return
+            self.plans[table,] = route
+        store, sinks, is_replicated = route
+        if not sinks:
+            self.send_journal(table)
+            return
+        if not self.has_only_changes_of(table):
+            return
+        if table.dirty and is_replicated:
+            plan = self.plans.get(store)
+            if plan is None or plan.replicas != store.replicas:
+                plan = self.plans[store] = self.complete_plan(store)
+            if plan is None or not self.send_dirty(plan, table.dirty, False):
+                return
+        self.changes.report_directly(store, sinks)
+
+    cdef bint has_only_changes_of(self, Table table) except -1:
+        """Return whether the table's journals have all local changes, and only those of whole commands."""
+        if table.invalidated or self.traced.traces or self.changes.script_suspended():
+            return False
+        for store in self.stores.values():
+            # A transaction may have changed both stores.
+            if store.table is not table and store.table.dirty:
+                return False
+        return True
+
+    cdef bint send_dirty(self, ReplicationPlan plan, dict dirty, bint requests_acks) except -1:
         retimed = [key for key, follows in dirty.items() if follows]
         # A revision needs a change with its own stamp (`hypercache.changes.journal`).
-        if (not retimed or min(dirty.values()) >= 0) and self.send(plan, list(dirty), retimed, requests_acks):
-            dirty.clear()
+        return (not retimed or min(dirty.values()) >= 0) and self.send(plan, list(dirty), retimed, requests_acks)
 
     cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""
@@ -163,7 +195,9 @@ cdef class ChangeSender:
         for key in retimed:
             record = table.find(key)
             if record != NULL and (record.value_size == OBJECT or value_size(record) >= RETIMED_VALUE_MAX_BYTES):
-                return False
+                # A large value gets a delta without commands.
+                if content_size(record) < BATCHED_VALUE_MAX_BYTES or not has_chain(plan.store, table, key, record):
+                    return False
         if plan.store.conflict_resolver is not None:
             return False
         change = self.make_change(0, table.next_stamp(), plan.store.floor)
@@ -309,12 +343,16 @@ def _ignore_response(number, response):
     """The sink of an ack request."""
 
 
+cdef inline bint has_chain(store, Table table, bytes key, Record* record) except -1:
+    return operation_log_of(store).chain_to(key, record_stamp(table, record)) is not None
+
+
 cdef bint encode_large_string(RecordBatch* batch, store, Table table, bytes key, size_t count) except -1:
     """Append the record of one of `count` keys. Return False if its value is an object, or can be replicated as a delta."""
     cdef Record* record = table.find(key)
     if record == NULL or record.value_size == OBJECT:
         return False
-    if operation_log_of(store).chain_to(key, record_stamp(table, record)) is not None:
+    if has_chain(store, table, key, record):
         return False
     if batch.records.size < BATCHED_VALUE_MAX_BYTES:
         # The other values are probably as large, and growing would copy the earlier ones.

@@ -56,6 +56,8 @@ class _Pending:
 class StoreLog(Sink):
     """Appends the stores' changes to the log in order."""
 
+    is_direct = True
+
     def __init__(
         self,
         segments: StoreSegments,
@@ -221,7 +223,8 @@ class StoreLog(Sink):
 
     def _begin_batch(self) -> bool:
         """Encode the changes that can be written now. Returns False if there are none, and no caller waits."""
-        self._changes.drain()
+        if self._changes.has_changed():
+            self._changes.drain()
         generation, held = self._pending, {}
         if self._changes.script_suspended():
             # Its flushes are queued, as are keys that it has changed again or that were drained before it was suspended. Only the

@@ -56,6 +56,8 @@ def save_points(texts: Iterable[str]) -> tuple[SavePoint, ...]:
 class Saver(Sink):
     """Writes snapshots, one at a time, and removes the log segments that they replace."""
 
+    is_direct = True
+
     def __init__(
         self,
         disk: Disk,

@@ -166,6 +166,7 @@ class RingReplicator(Sink):
         self._sender: Any = None
         if COMPILED:
             self._sender = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
+            changes.on_changes = self._attach_sender
 
     @property
     def peers(self) -> Mapping[int, PeerFeed]:
@@ -455,17 +456,38 @@ class RingReplicator(Sink):
 
     # The compiled sender
 
+    def _attach_sender(self, store: Store) -> None:
+        """Let the event loop flush a store's next changes itself."""
+        table: Any = store.table
+        if type(table) is _compiled.Table and store.level != QUORUM:
+            table.change_sender = self._sender
+
+    def route_for(self, table: Any) -> tuple[Store, list[Sink], bool] | None:
+        """Return a table's store, the other sinks to which the event loop may report its changes, and whether they are replicated.
+
+        It is None if they need a dispatch, and valid as long as the result of `plan_for`.
+        """
+        store = self._store_of(table)
+        sinks = None if store is None else self.changes.other_readers(self, store)
+        return None if store is None or sinks is None else (store, sinks, self._active)
+
+    def _store_of(self, table: Any) -> Store | None:
+        """Return the store of a table, unless it is a quorum store."""
+        return next((each for each in self._keyspace.stores.values() if each.table is table and each.level != QUORUM), None)
+
+    def complete_plan(self, store: Store) -> Any:
+        """Return the plan with which the compiled core sends a store's changes, or None if a member needs its feed."""
+        plan, is_complete = self._plan_of(store)
+        return plan if is_complete else None
+
     def plan_for(self, table: Any) -> Any:
         """Return the plan with which the compiled core may send a table's journal from the event loop, bypassing `Changes`.
 
         It is None if another sink needs the changes, or a member needs its feed. The plan is valid until `Changes` is poked or
         drained.
         """
-        store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
-        if store is None or store.level == QUORUM or not self.changes.is_sole_reader(self, store):
-            return None
-        plan, is_complete = self._plan_of(store)
-        return plan if is_complete else None
+        store = self._store_of(table)
+        return self.complete_plan(store) if store is not None and self.changes.is_sole_reader(self, store) else None
 
     def _plan_of(self, store: Store) -> tuple[Any, bool]:
         """Return the compiled core's plan for a store's steady members, or None, and whether no other peer needs the changes."""
@@ -501,10 +523,9 @@ class RingReplicator(Sink):
         store = self._collected[0][0]
         table: Any = store.table
         plan, is_complete = None, False
-        if self._sender is not None and type(table) is _compiled.Table:
-            table.change_sender = self._sender
-            if not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
-                plan, is_complete = self._plan_of(store)
+        is_compiled = self._sender is not None and type(table) is _compiled.Table
+        if is_compiled and not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
+            plan, is_complete = self._plan_of(store)
         if plan is None or not self._sender.send(plan, *_joined(self._collected), requests_acks):
             self._queue_collected()
         elif is_complete:

@@ -120,6 +120,15 @@ def test_value_that_is_shorter_than_its_delta_is_sent_in_full_and_is_the_next_ba
     assert cluster.feed.failures == 0
 
 
+def test_deadline_change_of_a_large_value_is_a_delta_without_commands(net: Network) -> None:
+    cluster = Large(net)
+    for commands in (["RPUSH l a", "APPEND t a"], ["EXPIRE l 100", "EXPIRE t 100"], ["PERSIST l", "PERSIST t"]):
+        cluster.run(*commands)
+        assert cluster.told()
+        cluster.assert_same()
+    assert (cluster.replayed, cluster.feed.failures) == ([], 0)
+
+
 def test_exact_trim_of_a_stream_is_replayed(net: Network) -> None:
     cluster = Large(net)
     cluster.run(*[f"XADD x * f {'v' * 200}"] * 200)
