@@ -91,7 +91,7 @@ cdef Py_ssize_t replay_delta(store, Table table, IncomingDelta* delta, bint* is_
     cdef KeyLookup* found = &string.found
     cdef DeltaReplayer replayer
     cdef size_t done
-    cdef object value = None
+    cdef object value
     is_applied[0] = False
     found.key, found.slot, found.hashed = &delta.key, slot_of(delta.key.ptr, delta.key.size), hash_of(delta.key.ptr, delta.key.size)
     found.record = table.find_in(found.slot, found.hashed, delta.key.ptr, delta.key.size)
@@ -100,8 +100,7 @@ cdef Py_ssize_t replay_delta(store, Table table, IncomingDelta* delta, bint* is_
     if table.is_leased(&delta.key, found.slot):
         return 0
     if view_string(&string):
-        if not is_editable(table, found.record):
-            return 0
+        value = None
     elif found.record.value_size != OBJECT:
         value = to_large(value_of(found.record))
     elif table.copies:

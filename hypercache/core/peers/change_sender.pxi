@@ -1,7 +1,7 @@
 # Replication fast path: sends one store's changes to the replicas' sockets, as one unit each: its deltas, and one batch.
 #
-# The replicator calls it at the end of an iteration, whichever other sinks get the changes. If there are none but the log, the event
-# loop calls it directly. Each message enters the replica's send window like any other, so Python handles all failures.
+# The replicator calls it at the end of an iteration, whichever other sinks get the changes. If there are none but the log, the
+# event loop calls it directly. Each message enters the replica's send window like any other, so Python handles all failures.
 # `hypercache.replication.stream.unit_feed` is the reference implementation, and sends all other units.
 
 from hypercache.limits import REQUEST_TIMEOUT_SECONDS, UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
@@ -31,7 +31,7 @@ cdef class ReplicaSender:
     cdef dict waiting
     cdef double timeout
     cdef bint backs_off
-    # The unit being built for it: its batch, all its keys, its deltas with their size, and the versions of large values in the batch.
+    # The unit being built for it: its batch, all its keys, its deltas with their size, and the batch's large values.
     cdef RecordBatch batch
     cdef list keys, deltas, full_values
     cdef size_t deltas_size

@@ -98,7 +98,8 @@ cdef bint parse_delta(const uint8_t* ptr, size_t size, Stamp stamp, uint8_t oper
 
 cdef inline bint read_delta(Frame* frame, IncomingDelta* delta) noexcept:
     """Parse a frame. Return False unless it is a delta that is part of a unit."""
-    return frame.flags == DELTA_FLAGS and parse_delta(frame.body, frame.size, Stamp(frame.hlc, frame.origin), DELTA_OPERATION, delta)
+    cdef Stamp stamp = Stamp(frame.hlc, frame.origin)
+    return frame.flags == DELTA_FLAGS and parse_delta(frame.body, frame.size, stamp, DELTA_OPERATION, delta)
 
 
 cdef bint handle_unit_with_deltas(PeerConnection conn, Frame* first) except -1:

@@ -11,7 +11,7 @@ cdef bint edit_large_string(Engine engine, Request* request, Argument* a, Record
     cdef Stamp base
     cdef int outcome
     string.found = KeyLookup(&a[1], request.slot, request.hashed, record, 0)
-    if not view_string(&string) or string.size < DELTA_VALUE_BYTES or not is_editable(table, record):
+    if not view_string(&string) or string.size < DELTA_VALUE_BYTES:
         return False
     base = record_stamp(table, record)
     outcome = edit_string(engine, request, a, &string, engine.reader.length_max, out)
@@ -46,49 +46,56 @@ cdef bint view_string(StringLookup* string) noexcept:
     return True
 
 
-cdef inline bint is_editable(Table table, Record* record) noexcept:
-    """Return whether `writable_bytes` may be called. Python copies a string object that a reply or a snapshot shares."""
-    return record.value_size != OBJECT or (not table.copies and Py_REFCNT(object_ref_of(record).value) == 1)
-
-
 cdef uint8_t* writable_bytes(Table table, StringLookup* string, size_t end) except NULL:
     """Return a string's bytes for a change in place, padded with zeros up to `end`. The record keeps its stamp, but may move."""
     cdef KeyLookup* found = &string.found
     cdef Stamp stamp = record_stamp(table, found.record)
+    cdef size_t size = string.size
+    cdef bytes copy
+    if table.reader != NULL:
+        # This gives the snapshot its own record, if it still needs one.
+        table.change_deadline(found.key.ptr, found.key.size, found.slot, found.hashed, found.deadline, stamp.clock, stamp.origin)
+        found.record = table.find_in(found.slot, found.hashed, found.key.ptr, found.key.size)
+    end = max(end, size)
+    if not resize_string(table, found.record, size, end):
+        view_string(string)
+        copy = PyBytes_FromStringAndSize(NULL, end)
+        memcpy(PyBytes_AS_STRING(copy), string.ptr, size)
+        table.put(bytes_of(found.key), copy, found.deadline, boxed_stamp(stamp), True)
+        found.record = table.find_in(found.slot, found.hashed, found.key.ptr, found.key.size)
+    view_string(string)
+    memset(<uint8_t*>string.ptr + size, 0, end - size)
+    return <uint8_t*>string.ptr
+
+
+cdef bint resize_string(Table table, Record* record, size_t size, size_t end) except -1:
+    """Extend a string of `size` bytes to `end` without a copy. Return False if it has no space, or is shared."""
+    cdef int64_t deadline = deadline_of(record)
+    cdef uint64_t origin = origin_of(record, table.own)
     cdef ObjectRef stored
-    cdef char* padded
-    if end <= string.size and table.reader == NULL:
-        return <uint8_t*>string.ptr
-    if found.record.value_size == OBJECT:
-        stored = object_ref_of(found.record)
-        stored.value = hc_resize(stored.value, max(end, string.size))
+    if record.value_size == OBJECT:
+        stored = object_ref_of(record)
+        if Py_REFCNT(stored.value) != 1:
+            return False
+        stored.value = hc_resize(stored.value, end)
         if stored.value == NULL:
             raise MemoryError
-        if end > string.size:
-            memset(PyBytes_AS_STRING(<object>stored.value) + string.size, 0, end - string.size)
-            table.account(allocation_size(end + BYTES_HEAD) - stored.weight)
-            stored.weight = allocation_size(end + BYTES_HEAD)
-        memcpy(value_ptr(found.record), &stored, sizeof(ObjectRef))
-    elif end > string.size:
-        text = PyBytes_FromStringAndSize(NULL, end)
-        padded = PyBytes_AS_STRING(text)
-        memcpy(padded, string.ptr, string.size)
-        memset(padded + string.size, 0, end - string.size)
-        table.put(bytes_of(found.key), text, found.deadline, boxed_stamp(stamp), True)
-    else:
-        # This gives the snapshot its own copy, if it still needs one.
-        table.change_deadline(found.key.ptr, found.key.size, found.slot, found.hashed, found.deadline, stamp.clock, stamp.origin)
-    found.record = table.find_in(found.slot, found.hashed, found.key.ptr, found.key.size)
-    view_string(string)
-    return <uint8_t*>string.ptr
+        table.account(allocation_size(end + BYTES_HEAD) - stored.weight)
+        stored.weight = allocation_size(end + BYTES_HEAD)
+        memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
+    elif end > size:
+        if end > INLINE_MAX_BYTES or extension_of(record) != NULL:
+            return False
+        if not is_reusable(record, 0, size_of(record) + end - size, False):
+            return False
+        record.value_size = <uint32_t>end
+        set_tail(record, deadline, origin)
+    return True
 
 
 cdef int restamp_string(Table table, KeyLookup* found, int64_t deadline, Stamp stamp) except -1:
     """Update the record of a string that has changed in place."""
     cdef Record* record = found.record
-    if record.value_size == OBJECT:
-        # Reset the cached hash.
-        hc_resize(object_ref_of(record).value, PyBytes_GET_SIZE(<object>object_ref_of(record).value))
     if table.reader == NULL and deadline == deadline_of(record) and stamp.origin == origin_of(record, table.own):
         mark_changed(table, found.slot, record, stamp.clock)
         return 0
