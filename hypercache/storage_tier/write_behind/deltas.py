@@ -7,12 +7,13 @@ and ends early once the deltas add up to that size.
 from __future__ import annotations
 
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from hypercache.limits import (
     DELTA_VALUE_MIN_BYTES,
+    OPERATION_LOG_STEP_BYTES,
     STORAGE_LONG_MAX_SECONDS,
     STORAGE_LONG_MIN_SECONDS,
     STORAGE_LONG_PER_SECOND_BYTES,
@@ -29,9 +30,6 @@ if TYPE_CHECKING:
     from hypercache.store.replica import Record
 
     Name = tuple[str, bytes, bool]
-
-_STEP_BYTES: Final = 200
-"""Approximate size of a queued delta, excluding its commands."""
 
 
 class _LargeValue(msgspec.Struct):
@@ -67,7 +65,7 @@ class LargeValues:
         deltas = store.operation_log.deltas(key, state.stamp, record.stamp, merged=False) if state.stamp else None
         if deltas is not None:
             commands = b"".join([each for _, _, each in deltas])
-            size = state.size + len(commands) + len(deltas) * _STEP_BYTES
+            size = state.size + len(commands) + len(deltas) * OPERATION_LOG_STEP_BYTES
             if size < record.size:
                 follows, state.stamp, state.size = state.stamp, record.stamp, size
                 self.lagging.setdefault(name, deltas[0][1])
