@@ -6,9 +6,13 @@ import random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
+from twisted.internet.task import Clock
 
 from hypercache.resp.execution import blocking
+from hypercache.resp.execution.remote_blocking import RemoteSubscriptions
+from hypercache.resp.table import ANY_CHANGE
 from tests.blocking.routes import Route, served
+from tests.resp.exchange import EngineClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -82,3 +86,13 @@ def test_no_wake_up_is_lost(monkeypatch: pytest.MonkeyPatch, kind: str, title: s
     for node in nodes:
         waiting_queues = cluster.world.machines[node].node.server.waiting
         assert (waiting_queues.blocked, waiting_queues.timed, waiting_queues.has_claims) == (0, 0, False)
+
+
+def test_a_second_notification_of_a_change_counts_during_the_turn_of_the_first() -> None:
+    client, reported = EngineClient(), list[bytes]()
+    store = client.session.store
+    subscriptions = RemoteSubscriptions(client.server, Clock(), lambda _store, key, _kind: reported.append(key), lambda *_: 0.0)
+    subscriptions.subscribe(store, b"k", ANY_CHANGE)
+    for _ in range(2):
+        client.server.channels.key_ready(store.name, b"k", ANY_CHANGE, ANY_CHANGE)
+    assert reported == [b"k", b"k"]

@@ -173,7 +173,7 @@ class WaitQueues:
                 queue.wake(lane)
             if queue.has_due_lanes:
                 self._schedule(store_key)
-            else:
+            elif not is_local or store_key[0].log is not None:
                 self._subscribe(store_key, queue)
 
     def watch(
@@ -253,6 +253,7 @@ class WaitQueues:
     def forget(self, waiter: Waiter) -> None:
         """Remove a waiter from its queues."""
         if isinstance(waiter, BlockedClient):
+            # Also if it disconnects during an attempt: data may be left for the next waiter.
             self._end_attempt(waiter, is_served=True)
         for store_key in waiter.store_keys:
             queue = self._queues.get(store_key)
@@ -498,8 +499,11 @@ class WaitQueues:
         if found in queue.attempts and found != NON_CONSUMING_TYPE and (store.guard is None or store.source is not None):
             return True
         # All Raft members are notified at once. If they took turns, each would wait for the other.
-        watchers = queue.watchers.values() if store.log is None else ()
-        return any(each.trying and each.kind in (found, ANY_CHANGE) and each.order < waiter.order for each in watchers)
+        if store.log is not None or not queue.watchers:
+            return False
+        return any(
+            each.trying and each.kind in (found, ANY_CHANGE) and each.order < waiter.order for each in queue.watchers.values()
+        )
 
     def _try_lane(self, store_key: Place, queue: WaitQueue, lane: Lane, *, runs_now: bool) -> None:
         """Retry the first waiters of a lane.
@@ -550,7 +554,8 @@ class WaitQueues:
         return True
 
     def _tried(self, client: BlockedClient, reply: bytes) -> None:
-        self._end_attempt(client, is_served=reply not in client.empty_replies)
+        if reply in client.empty_replies:
+            self._end_attempt(client, is_served=False)
         client.tried(reply)
 
     def _end_attempt(self, client: BlockedClient, *, is_served: bool) -> None:

@@ -132,7 +132,7 @@ class WaitQueue:
     def remove(self, waiter: Waiter) -> None:
         """Remove a waiter that has no attempt in flight."""
         lane, entry = self._entries.pop(waiter)
-        lane.waiting.remove(entry)
+        lane.waiting.discard(entry)
         if not (lane.waiting or lane.serving):
             del self._lanes[lane.name]
             self._idle.pop(lane, None)
@@ -157,7 +157,7 @@ class WaitQueue:
 
     def offer(self, lane: Lane) -> None:
         """Give a lane a turn if it is due."""
-        if lane.waiting and not (lane.is_listed or lane in self._idle):
+        if not (lane.is_listed or lane in self._idle) and lane.waiting:
             lane.is_listed = True
             heappush(self._due, (lane.first.order, lane))
 
@@ -167,7 +167,7 @@ class WaitQueue:
             order, lane = self._due[0]
             if not lane.waiting:
                 self.pass_over()
-            elif order != lane.first.order:
+            elif len(self._due) > 1 and order != lane.first.order:
                 heapreplace(self._due, (lane.first.order, lane))
             else:
                 return lane
@@ -188,10 +188,14 @@ class WaitQueue:
         self.attempts[lane.kind] = self.attempts.get(lane.kind, 0) + 1
 
     def end_attempt(self, waiter: Waiter, *, is_served: bool, continues: bool) -> None:
-        """Put a waiter back in its place. If ``continues``, its lane becomes due once all of its attempts have succeeded."""
+        """Put a waiter back in its place, unless it ``is_served`` and about to be removed.
+
+        If ``continues``, its lane becomes due once all of its attempts have succeeded.
+        """
         lane, entry = self._entries[waiter]
         lane.serving.remove(waiter)
-        lane.waiting.add(entry)
+        if not is_served:
+            lane.waiting.add(entry)
         self.attempts[lane.kind] -= 1
         if not self.attempts[lane.kind]:
             del self.attempts[lane.kind]
