@@ -17,6 +17,7 @@ NAMES = (
     "commands",
     "deployments",
     "safe_writes",
+    "blocked",
     "peers",
     "codec",
     "replicate",
@@ -96,6 +97,7 @@ def main(
     selection = {"only": [part for word in (*only, *parts) for part in word.split(",") if part], "depth": int(depth or 0)}
     options: dict[str, dict[str, Any]] = {
         "commands": selection | {"seconds": seconds},
+        "blocked": {"only": selection["only"]},
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
