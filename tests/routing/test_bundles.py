@@ -366,3 +366,13 @@ def test_long_pipeline_loses_no_request_after_one_that_ends_its_batch(served: Se
     for _ in range(3):
         served.turn()
     assert caller.received() == integer(0) * 200 + (bulk(key) if middle == "ECHO" else b"$-1\r\n") + integer(0) * 200
+
+
+@pytest.mark.parametrize("remote_count", [127, 128, 129])
+def test_long_pipeline_that_ends_with_wait_loses_no_reply(served: ServedNode, remote_count: int) -> None:
+    caller = served.call()
+    local, remote = (request("INCR", served.net.key_of(node)) for node in (1, 2))
+    caller.send(local * 3 + remote * remote_count + request("WAIT", 1, 0))
+    for _ in range(3):
+        served.turn()
+    assert caller.received().startswith(b"".join(map(integer, [1, 2, 3, *range(1, remote_count + 1)])))

@@ -137,6 +137,9 @@ cdef bint start_replica_count(Engine engine, Request* request) except -1:
 
 cdef int hold_earlier_replies(Engine engine, Request* request, OutputBuffer* out) except -1:
     """Keep the replies before a stalled WAIT, so that they share a write with its reply. No push message may overtake them."""
+    if engine.pending.count:
+        # A batch of commands has parsed on, and the request is a later one.
+        return 0
     if 0 < out.size <= READ_BYTES and engine.large_strings is None and not (engine.tracks or engine.listens):
         if replicas_to_query(engine, request):
             add(&engine.pending.own, out.ptr, out.size)
