@@ -325,17 +325,18 @@ cdef bint store_any_members(Engine engine, Argument* a, Member* members, int cou
 cdef bint put_sorted_set(
     Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, Record* modified
 ) except -1:
-    """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone or end a fill lease.
+    """Store a sorted set, or delete the key if it is empty. Return False if the key to delete has expired or has a fill lease.
 
     The key keeps the deadline and the tags of `modified`, which is its record or NULL.
     """
     cdef Argument string
+    cdef KeyLookup found
     if builder.count:
         finish(builder, ZSET_CODE, &string)
         engine.set(key, &string, 0 if modified == NULL else deadline_of(modified), slot, hashed, PACKED, modified != NULL)
-    elif engine.table.is_leased(key, slot):
+    elif not lookup_key(engine, key, &found):
         return False
-    elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
+    elif found.record != NULL:
         remove_key(engine, key, slot, hashed)
     return True
 

@@ -132,3 +132,16 @@ def test_mapped_store_has_the_channels_of_its_number_and_its_name(store, label, 
     (message,) = hear("__keyspace@*__:k")
     assert b"__keyspace@3__:k" in message
     assert len(hear(f"__keyspace@{label}__:k", "__keyspace@3__:k")) == 2
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["zunionstore a 1 none", "zdiffstore a 2 z z", "zrangestore a z 5 9", "geosearchstore a z fromlonlat 9 9 byradius 1 m"],
+)
+def test_empty_result_publishes_the_expiry_of_its_destination(command):
+    listener = Listener("Ex")
+    listener.run("set", "a", 1, "px", 5)
+    listener.run("zadd", "z", 1, "m")
+    listener.now_ms += 10
+    assert listener.run(*command.split()) == b":0\r\n"
+    assert listener.seen == [("__keyevent@0__:expired", "a")]
