@@ -19,7 +19,7 @@ from hypercache.values.registry import Parts, ValueType, register, stand_in
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, MutableMapping
 
-_DEADLINE_BYTES: Final = 250
+_DEADLINE_BYTES: Final = 150
 """Memory cost of a deadline: its entries in the dict and in the sorted list."""
 
 _FEW_COUNT: Final = 128

@@ -10,6 +10,11 @@ from hypercache.errors import CommandError
 from hypercache.resp.commands.server.info import human
 from hypercache.resp.replies import OK, bulk, double, integer, mapping, nil, text, verbatim
 from hypercache.resp.table import Needs, command, container
+from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.hashes import Hash
+from hypercache.values.stream_usage import stream_usage
+from hypercache.values.streams import Stream
+from hypercache.values.tags import unpack_tags
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -17,6 +22,9 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP: Final = "server"
+_RECORD_BYTES: Final = 56
+"""The memory of a record that refers to an object, without the key."""
+
 _SMALL_BYTES: Final = 5 << 20
 _PEAK_RATIO: Final = 1.5
 _FRAGMENTATION_RATIO: Final = 1.4
@@ -37,13 +45,28 @@ _command = partial(command, group=_GROUP, since="4.0.0")
     access="RO",
     needs=Needs.KEY,
     syntax="&key [SAMPLES:#count]",
-    complexity="O(1)",
+    complexity="O(1), or O(N) for a stream with N consumer groups",
 )
 def memory_usage(session: Session, args: list[bytes]) -> bytes:
     if len(args) not in (3, 5) or (len(args) == 5 and args[3].upper() != b"SAMPLES"):
         raise CommandError("ERR syntax error")
-    used = session.store.memory_of(args[2])
-    return nil(session.resp) if used is None else integer(used)
+    store, key = session.store, args[2]
+    used = store.memory_of(key)
+    if used is None:
+        return nil(session.resp)
+    # Reads change these values too, so their size at the last write may be out of date.
+    value = store.stored(key)
+    if type(value) is Stream:
+        used = _RECORD_BYTES + len(key) + stream_usage(value)
+    elif isinstance(value, Hash) and value._fields is not None:
+        used = _RECORD_BYTES + len(key) + value.size
+    if type(value) is ExpiringHash:
+        # Its record in the field expiry index.
+        used += _RECORD_BYTES + len(key)
+    if tags := store.tags(key):
+        _, entries, size = store.tag_stats()
+        used += len(unpack_tags(tags)) * size // entries
+    return integer(used)
 
 
 def _process_memory(session: Session) -> Mapping[str, str | int | float]:
