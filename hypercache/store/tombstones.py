@@ -13,17 +13,27 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from itertools import count
-from sys import getsizeof
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.core import COMPILED
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.memory import COLLECTED_BYTES, STAMP_BYTES, bytes_cost
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
 
-_ORDER_BYTES: Final = STAMP_BYTES + 64 + 8
-"""Size of a stamp, its (key, stamp) tuple and the tuple's queue entry."""
+# The core's containers keep keys and stamps outside of Python's allocator, which rarely returns memory to the system.
+_KeyStamps: Final[Any] = _compiled.KeyStamps if COMPILED else dict
+_StampQueue: Final[Any] = _compiled.StampQueue if COMPILED else deque
+
+_ORDER_BYTES: Final = 18 if COMPILED else bytes_cost(0) - 8 + STAMP_BYTES + 64 + 8
+"""Size of a queue entry, without the key's bytes. In Python it is a tuple, whose key and stamp the dict shares."""
+
+_SLOT_BYTES: Final = 64 + COLLECTED_BYTES
+"""Size of a slot's entry in `Tombstones.by_slot`, beyond ``__sizeof__``."""
 
 _MARK_BYTES: Final = STAMP_BYTES + 80
 """Size of a per-slot stamp and its dict entry."""
@@ -84,16 +94,16 @@ class Tombstones:
         # (key, stamp) in insertion order: all of `_aged`, then `_recent`. An entry is stale if its stamp is no longer the key's. A
         # sweep moves live entries from one queue to the other and drops stale ones, so that repeatedly deleted keys neither fill
         # memory nor displace other tombstones.
-        self._aged: deque[tuple[bytes, int]] = deque()
-        self._recent: deque[tuple[bytes, int]] = deque()
+        self._aged: deque[tuple[bytes, int]] = _StampQueue()
+        self._recent: deque[tuple[bytes, int]] = _StampQueue()
 
     def get(self, slot: int, key: bytes) -> int:
         """Return the stamp of the key's deletion, or 0."""
         return self.by_slot.get(slot, _EMPTY).get(key, 0)
 
     def of_slot(self, slot: int) -> dict[bytes, int]:
-        """Return the deleted keys of a slot and their stamps. The caller must not modify the result."""
-        return self.by_slot.get(slot, _EMPTY)
+        """Return the deleted keys of a slot and their stamps."""
+        return dict(self.by_slot.get(slot, _EMPTY).items())
 
     def slots(self) -> list[int]:
         """Return the slots that have tombstones."""
@@ -111,15 +121,15 @@ class Tombstones:
             self._unmark_evicted(key)
         stamps = self.by_slot.get(slot)
         if stamps is None:
-            stamps = self.by_slot[slot] = {}
-            before = -COLLECTED_BYTES
+            stamps = self.by_slot[slot] = _KeyStamps()
+            before = -_SLOT_BYTES
         else:
             before = stamps.__sizeof__()
         old_count = len(stamps)
         stamps[key] = stamp
         self.count += len(stamps) - old_count
         self._recent.append((key, stamp))
-        self.used_bytes += stamps.__sizeof__() - before + bytes_cost(len(key)) + _ORDER_BYTES
+        self.used_bytes += stamps.__sizeof__() - before + len(key) + _ORDER_BYTES
         # Limit the steps: many stale entries may precede the oldest live one.
         for _ in range(_STEP_COUNT):
             if self.count <= self.limit:
@@ -162,15 +172,15 @@ class Tombstones:
         if stamps is None:
             return
         # Rebuild the dict, because deleting entries does not shrink it.
-        remaining = {key: each for key, each in stamps.items() if each > stamp}
+        remaining = _KeyStamps([pair for pair in stamps.items() if pair[1] > stamp])
         self.count -= len(stamps) - len(remaining)
-        self.used_bytes -= getsizeof(stamps)
+        self.used_bytes -= stamps.__sizeof__() + _SLOT_BYTES
         if self.evicted:
-            for key in stamps.keys() - remaining.keys():
+            for key in set(stamps).difference(remaining):
                 self._unmark_evicted(key)
         if remaining:
             self.by_slot[slot] = remaining
-            self.used_bytes += getsizeof(remaining)
+            self.used_bytes += remaining.__sizeof__() + _SLOT_BYTES
         else:
             del self.by_slot[slot]
 
@@ -198,7 +208,7 @@ class Tombstones:
         stamps = self.by_slot.pop(slot, None)
         if stamps is not None:
             self.count -= len(stamps)
-            self.used_bytes -= getsizeof(stamps)
+            self.used_bytes -= stamps.__sizeof__() + _SLOT_BYTES
             if self.evicted:
                 for key in stamps:
                     self._unmark_evicted(key)
@@ -243,7 +253,7 @@ class Tombstones:
         order = self._aged or self._recent
         if order:
             key, stamp = order.popleft()
-            self.used_bytes -= bytes_cost(len(key)) + _ORDER_BYTES
+            self.used_bytes -= len(key) + _ORDER_BYTES
             slot = slot_of(key)
             if self.by_slot.get(slot, _EMPTY).get(key) == stamp:
                 if stamp > until and not self._raise_floor(slot, stamp):
@@ -275,16 +285,18 @@ class Tombstones:
                 self._aged.append(entry)
                 return
             self._forget(slot, key)
-        self.used_bytes -= bytes_cost(len(key)) + _ORDER_BYTES
+        self.used_bytes -= len(key) + _ORDER_BYTES
 
     def _forget(self, slot: int, key: bytes) -> None:
         stamps = self.by_slot[slot]
+        before = stamps.__sizeof__()
         del stamps[key]
+        self.used_bytes += stamps.__sizeof__() - before
         if self.evicted:
             self._unmark_evicted(key)
         if not stamps:
             # An emptied dict keeps its memory.
-            self.used_bytes -= getsizeof(stamps)
+            self.used_bytes -= stamps.__sizeof__() + _SLOT_BYTES
             del self.by_slot[slot]
         self.count -= 1
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import subprocess
 import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -10,8 +11,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.core import COMPILED, REASON
+from hypercache.slots import slot_of
 from hypercache.store.defragmenter import slab_usage
+from hypercache.store.tombstones import Tombstones
 from hypercache.values import encoded
+from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
 from hypercache.values.sets import Set
@@ -87,6 +91,19 @@ def with_thinned_collection(kind: type, count: int = COUNT) -> Table:
     return table
 
 
+def with_thinned_field_ttls() -> Table:
+    table = new_table("compiled")
+    value = ExpiringHash(
+        [(member(number), b"") for number in range(COUNT)], {member(number): 1 + number for number in range(COUNT)}
+    )
+    assert value.soonest == 1
+    for number in range(COUNT):
+        if number % 10:
+            value.discard(member(number))
+    table.put(b"k", value, 0, 1)
+    return table
+
+
 def serialized(table: Table) -> list[Any]:
     return [(key, encoded(value), *rest) for key, value, *rest in rows_of(table)]
 
@@ -97,23 +114,31 @@ SHAPES: dict[str, Callable[[], Table]] = {
     "one slot": lambda: thinned(lambda number: b"%0100d" % number, tag=TAG),
     "long strings": lambda: thinned(lambda number: b"%020000d" % number, 1000),
     "tags": lambda: thinned(lambda number: Tagged(b"v", pack_tags([b"all", member(number)]))),
+    "field TTLs": with_thinned_field_ttls,
     "small hashes": lambda: thinned(lambda number: Hash([(member(number), b"v")])),
     **{f"many of {kind.__name__}": partial(with_many_collections, kind) for kind in COLLECTIONS},
     **{f"members of {kind.__name__}": partial(with_thinned_collection, kind) for kind in (Hash, Set, SortedSet)},
 }
 
 
-@pytest.mark.parametrize("shape", SHAPES)
-def test_a_pass_empties_the_sparse_slabs_and_keeps_the_data(shape: str) -> None:
-    others = slab_usage().reclaimable
+def check_pass(shape: str) -> None:
     table = SHAPES[shape]()
     rows, used, before = serialized(table), table.used_bytes, slab_usage()
     work = defragment(table)
     _compiled.take_idle_bytes()
-    assert slab_usage().reclaimable <= others + (before.reclaimable - min(others, before.reclaimable)) // 10
-    assert slab_usage().allocated <= before.allocated
-    assert work.key_hits + work.key_misses == table.count
-    assert (serialized(table), table.used_bytes) == (rows, used)
+    assert slab_usage().reclaimable <= before.reclaimable // 10, shape
+    assert slab_usage().active < before.active // 2, shape
+    assert work.key_hits + work.key_misses == table.count, shape
+    assert (serialized(table), table.used_bytes, slab_usage().allocated) == (rows, used, before.allocated), shape
+    assert defragment(table).hits <= work.hits // 10, shape
+
+
+@pytest.mark.slow
+def test_one_pass_empties_the_sparse_slabs_and_keeps_the_data() -> None:
+    # In this process, the tables of other tests would hold on to slabs.
+    program = f"from {__name__} import SHAPES, check_pass; list(map(check_pass, SHAPES))"
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
 
 
 def test_moving_needs_no_additional_slab() -> None:
@@ -123,22 +148,16 @@ def test_moving_needs_no_additional_slab() -> None:
     assert sizes == sorted(sizes, reverse=True)
 
 
-def test_a_second_pass_moves_next_to_nothing() -> None:
-    table = SHAPES["strings"]()
-    first = defragment(table).hits
-    assert defragment(table).hits < first // 10
-
-
 @pytest.mark.parametrize("shape", ["one slot", "tags", "long strings", "members of Hash", "members of SortedSet", "many of List"])
 def test_a_step_is_limited(shape: str) -> None:
     work = _compiled.Defragmentation(SHAPES[shape]())
     visited = moved = 0
     while work.step(50):
         assert work.hits + work.misses - visited <= 60
-        assert shape != "long strings" or work.hits - moved <= 4
-        visited, moved = work.hits + work.misses, work.hits
+        assert shape != "long strings" or work.key_hits - moved <= 1
+        visited, moved = work.hits + work.misses, work.key_hits
     _compiled.stop_draining(1 << 30)
-    assert moved
+    assert work.hits
 
 
 def test_the_tag_index_follows_moved_records() -> None:
@@ -153,6 +172,18 @@ def test_the_tag_index_follows_moved_records() -> None:
         assert index.scan(member(number), 1, 1, index.sequence) == (0, [b"%d" % number])
         table.delete(b"%d" % number)
     assert (table.used_bytes, other.count) == (0, COUNT // 10)
+
+
+def test_tombstones_are_moved_too() -> None:
+    table = new_table("compiled")
+    table.tombstones = buried = Tombstones(COUNT, 1)
+    keys = [b"%060d{%d}" % (number, number % 50) for number in range(COUNT)]
+    for stamp, key in enumerate(keys, 1):
+        buried.bury(slot_of(key), key, stamp)
+    for key in set(keys) - set(keys[::10]):
+        buried.discard(slot_of(key), key)
+    assert defragment(table, 7).hits > COUNT // 20
+    assert [buried.get(slot_of(key), key) for key in keys[::10]] == list(range(1, COUNT, 10))
 
 
 def test_a_snapshot_reads_moved_records_once() -> None:

@@ -230,12 +230,12 @@ def test_synced_stamp_never_decreases() -> None:
 def test_background_work_frees_collected_tombstones() -> None:
     store = make(replicating=True)
     empty = store.used_bytes()
-    for number in range(2000):
+    for number in range(3000):
         store.apply_delete(b"%d{%d}" % (number, number % 7), stamp_at(number))
     full = store.used_bytes()
     assert full > empty + 200_000
     for tag in range(7):
-        store.collect_slot(slot_of(b"{%d}" % tag), stamp_at(1990))
+        store.collect_slot(slot_of(b"{%d}" % tag), stamp_at(2990))
     store.maintain(never)
     assert store.used_bytes() < empty + (full - empty) // 10
 

@@ -16,6 +16,15 @@ cdef enum:
     MOVED_BYTES_PER_VISIT = 256  # copying this much counts as one more visit
 
 
+cdef object collection_in(Record* record):
+    """Return the large collection that a record's object is or has, or None."""
+    value = value_of(record)
+    if type(value) is ExpiringHash:
+        order = value.order
+        return (<DeadlineOrder>order).fields if type(order) is DeadlineOrder else None
+    return value if type(value) in _LARGE else None
+
+
 @cython.final
 cdef class Defragmentation:
     """One pass over a table.
@@ -34,10 +43,12 @@ cdef class Defragmentation:
     cdef IndexCursor position
     cdef uint32_t bucket
     cdef bint has_visited_records
+    # After the records, the tombstones of each slot are visited, and then the tag index.
+    cdef int tombstones_slot
     # The key of the large collection that is being visited, or None; and `hits` before its record was visited.
     cdef bytes key
     cdef int64_t hits_before_key
-    # The parts of that collection, or of the tag index, that are left. They are visited backwards, so removals skip none.
+    # The parts of that collection, slot or index that are left. They are visited backwards, so removals skip none.
     cdef int64_t parts_left
     cdef Py_ssize_t visits_left
     cdef readonly int64_t hits, misses, key_hits, key_misses
@@ -53,6 +64,8 @@ cdef class Defragmentation:
                 self.visit_collection()
             elif not self.has_visited_records:
                 self.visit_leaf()
+            elif self.tombstones_slot < SLOTS_COUNT:
+                self.visit_tombstones()
             elif self.table.tagged is None or not self.visit_tag_part(&self.table.tagged.tags):
                 return False
         return True
@@ -115,7 +128,7 @@ cdef class Defragmentation:
             if extension_of(record) != NULL:
                 # The record takes over its own entries.
                 self.table.tagged.link(record, record)
-        if record.value_size == OBJECT and type(value_of(record)) in _LARGE:
+        if record.value_size == OBJECT and collection_in(record) is not None:
             self.key, self.parts_left = key_of(record), MAX_INT64
         else:
             self.end_key()
@@ -132,7 +145,7 @@ cdef class Defragmentation:
         """Visit parts of the collection of `key`. A reference to it would keep a deleted collection from being freed in steps."""
         cdef Record* record = self.table.find(self.key)
         cdef bint has_more = True
-        value = value_of(record) if record != NULL and record.value_size == OBJECT else None
+        value = collection_in(record) if record != NULL and record.value_size == OBJECT else None
         while has_more and self.visits_left > 0:
             if type(value) is LargeHash:
                 has_more = self.visit_dict_part(&(<LargeHash>value).entries)
@@ -144,6 +157,16 @@ cdef class Defragmentation:
                 has_more = type(value) is LargeList and self.visit_list_part(&(<LargeList>value).chunks)
         if not has_more:
             self.end_key()
+        return 0
+
+    cdef int visit_tombstones(self) except -1:
+        if not self.table.deleted_by_slot:
+            self.tombstones_slot, self.parts_left = SLOTS_COUNT, MAX_INT64
+            return 0
+        stamps = self.table.deleted_by_slot.get(self.tombstones_slot)
+        if stamps is None or not self.visit_dict_part(&(<KeyStamps?>stamps).entries):
+            self.tombstones_slot, self.parts_left = self.tombstones_slot + 1, MAX_INT64
+            self.visits_left -= 1
         return 0
 
     cdef bint visit_dict_part(self, Dict* entries) noexcept:

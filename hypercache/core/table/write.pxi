@@ -14,7 +14,7 @@ cdef inline int prepare_write(Table table, const char* key, size_t size, uint32_
 cdef inline object tombstone_of(Table table, uint32_t slot, const char* key, size_t size):
     """Return the stamp of a key's tombstone, or None."""
     stamps = table.deleted_by_slot.get(slot) if table.deleted_by_slot else None
-    return None if stamps is None else (<dict>stamps).get(PyBytes_FromStringAndSize(key, size))
+    return None if stamps is None else (<KeyStamps?>stamps).find(key, size)
 
 
 cdef inline int discard_tombstone(Table table, uint32_t slot, const char* key, size_t size) except -1:
