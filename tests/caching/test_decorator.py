@@ -319,17 +319,23 @@ def test_client_and_serializer_may_be_bound_after_decoration(client: redis.Redis
     assert (function(), function.invalidate(), client.dbsize()) == (1, True, 2)
 
 
-def test_result_is_not_stored_if_the_arguments_change_before_the_function_runs(client: redis.Redis) -> None:
+def test_result_is_not_stored_if_the_arguments_change_before_the_function_runs(
+    client: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
     @cached(client, ttl=60)
     async def search(query: dict[str, int]) -> int:
         return query["page"]
 
-    async def main() -> list[int]:
-        task = asyncio.ensure_future(search(query := {"page": 1}))
-        await asyncio.sleep(0)
-        query["page"] += 1
-        return [await task, await search({"page": 1})]
+    query, execute = {"page": 1}, client.execute_command
 
+    def change_and_execute(*args: Any, **options: Any) -> Any:
+        query["page"] = 2
+        return execute(*args, **options)
+
+    async def main() -> list[int]:
+        return [await search(query), await search({"page": 1})]
+
+    monkeypatch.setattr(client, "execute_command", change_and_execute)
     assert asyncio.run(main()) == [2, 1]
 
 
