@@ -512,6 +512,22 @@ def _decode(data: bytes) -> Stream:
     return stream
 
 
+def _copy(value: Stream) -> Stream:
+    """Return a copy that shares the ids and rows, which never change."""
+    stream = Stream()
+    stream.last_id, stream.deleted_id, stream.added = value.last_id, value.deleted_id, value.added
+    stream.nodes = [Node(node.ids.copy(), node.rows.copy(), node.added, node.size) for node in value.nodes]
+    stream._count, stream._bytes = value._count, value._bytes
+    for name, original in by_name(value.groups):
+        group = stream.create_group(name, original.last_id, original.entries_read)
+        for consumer, each in by_name(original.consumers):
+            group.consumers[consumer] = Consumer(each.seen_ms)
+            group.consumers[consumer].polled_ms, group.consumers[consumer].active_ms = each.attempt_ms, each.active_ms
+        for entry, pending in original.pending.in_order():
+            group.deliver(entry, pending.consumer, Pending(pending.consumer, pending.time_ms, pending.count))
+    return stream
+
+
 def _check(nodes: Sequence[Node]) -> None:
     before: Id | None = None
     for node in nodes:
@@ -530,7 +546,7 @@ STREAM: Final = register(
         Stream,
         _encode,
         _decode,
-        copy=lambda value: _decode(_encode(value)),
+        copy=_copy,
         measure=lambda value: value.size,
         encoding=lambda value, packing: "stream",
         encode_for_digest=_encode_without_times,

@@ -207,6 +207,11 @@ cdef int read_python_hash(Engine engine, Request* request, Argument* a, HashFiel
         add_number(out, c":", exists if op == HEXISTS else <int64_t>value.size)
     elif op == HLEN:
         add_number(out, c":", len(pairs))
+    elif op == HSCAN:
+        return scan_python_hash(request, a, <object>fields.value, out)
+    elif op == HRANDFIELD and request.count == 2 and len(pairs) <= RANDOM_SOURCE_MAX_COUNT:
+        name = (<object>fields.value).fields[random_index(engine.core.server.rng, len(pairs))]
+        add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
     elif op in (HGETALL, HKEYS, HVALS):
         if op == HGETALL:
             add_map_header(engine, len(pairs), out)
@@ -219,6 +224,25 @@ cdef int read_python_hash(Engine engine, Request* request, Argument* a, HashFiel
                 add_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
     else:
         return FALLBACK
+    return UNCHANGED
+
+
+cdef int scan_python_hash(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
+    """Run ``HSCAN key cursor [MATCH pattern] [COUNT count]``."""
+    cdef int64_t cursor = 0, count = 10, found = 0
+    cdef size_t start = out.size
+    cdef Argument pattern, field
+    if not to_int64(a[2].ptr, a[2].size, &cursor) or cursor < 0 or not read_scan(request, a, &count, &pattern):
+        return FALLBACK
+    cursor, names = value.fields.scan(cursor, max(count, len(value)) if len(value) <= FULL_SCAN_MAX_COUNT else count)
+    for name in names:
+        view_bytes(name, &field)
+        if pattern.ptr == NULL or is_match(&pattern, &field):
+            text = (<dict>value)[name]
+            add_bulk(out, field.ptr, field.size)
+            add_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+            found += 2
+    insert_list_header(out, start, found, cursor)
     return UNCHANGED
 
 

@@ -70,10 +70,16 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
     cdef int64_t number = 0
     cdef size_t longest
     cdef int code, maximum
-    if not lookup_key(engine, key, &found) or found.record == NULL or found.record.value_size == OBJECT:
+    if not lookup_key(engine, key, &found) or found.record == NULL:
         return False
     packing = engine.core.server.packing
-    if not found.record.value_size & PACKED:
+    if found.record.value_size == OBJECT:
+        stored = value_of(found.record)
+        if not is_compiled_object(stored):
+            return False
+        encoding = type_of(stored).encoding(stored, packing).encode()
+        name = PyBytes_AS_STRING(encoding)
+    elif not found.record.value_size & PACKED:
         name = b"embstr" if found.record.value_size <= EMBEDDED_MAX_BYTES else b"raw"
         if to_int64(value_ptr(found.record), found.record.value_size, &number):
             name = b"int"

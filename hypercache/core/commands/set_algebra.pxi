@@ -201,6 +201,7 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
     cdef PackedBuilder rest, builder
     cdef Argument found
     cdef bint moves, is_new = False
+    cdef object large = None
     if request.count != 4 or not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target):
         return False
     if source.record == NULL:
@@ -212,7 +213,9 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
     if not open_record(source.record, SET_CODE, &value):
         return False
     if target.record != NULL and not open_record(target.record, SET_CODE, &other):
-        return False
+        large = value_of(target.record) if target.record.value_size == OBJECT else None
+        if type(large) is not LargeSet or engine.table.copies:
+            return False
     begin_with(&rest, engine.core.scratch, &value)
     view(&rest, &left)
     moves = find_string(&left, &a[3], 1, &found)
@@ -224,6 +227,7 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
         if rest.count and has_non_integer(&value) and not has_non_integer(&left):
             # Only integers remain, and a packed set cannot record that it is not an intset.
             return False
+    if moves and large is None:
         if target.record == NULL:
             begin_empty(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
         else:
@@ -240,4 +244,6 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
         store_packed(engine, &source, &rest, SET_CODE)
         if is_new:
             store_packed(engine, &target, &builder, SET_CODE)
+        elif large is not None:
+            add_moved_member(engine, &target, large, &a[3])
     return True

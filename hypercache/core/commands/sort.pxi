@@ -1,8 +1,9 @@
-# SORT on packed collections. `hypercache.resp.commands.keys.sort` is the Python equivalent and handles the rare cases.
+# SORT. `hypercache.resp.commands.keys.sort` is the Python equivalent and handles the rare cases.
 
 cdef enum:
     GET_PATTERNS_MAX_COUNT = 8
     NAMED_KEY_MAX_BYTES = 512
+    WEIGHT_MAX_BYTES = 256
 
 cdef struct SortOptions:
     # NULL if there is no BY pattern or no STORE key.
@@ -22,8 +23,6 @@ cdef struct SortItem:
     Argument weight
     # Breaks ties: the lower number comes first.
     int number
-
-cdef SortItem[2 * MEMBERS_MAX_COUNT] sort_items
 
 
 cdef inline int compare_strings(const Argument* first, const Argument* second) noexcept nogil:
@@ -124,85 +123,131 @@ cdef bint find_by_pattern(Engine engine, SortOptions* sorting, Argument* pattern
     return True
 
 
-cdef int load_sort_items(Engine engine, SortOptions* sorting, Record* record) except -2:
-    """Load a record's members into `sort_items` in ascending order. Return their number, or -1 to fall back to Python."""
-    cdef int code = value_ptr(record)[0] if record.value_size & PACKED and record.value_size != OBJECT else 0, count = 0
-    cdef bint sorts = sorting.by == NULL or memchr(sorting.by.ptr, c"*", sorting.by.size) != NULL
-    cdef PackedReader value
-    cdef SortItem* each
-    # The result would depend on the set's iteration order, which depends on its encoding.
-    if code == SET_CODE and sorting.by != NULL and (sorting.alpha or not sorts):
+cdef int view_sort_items(Record* record, SortItem** items) except -2:
+    """Allocate an item for each member of a list, set or sorted set, in its order. Return their number, or -1 for another value."""
+    cdef object large = value_of(record) if record.value_size == OBJECT else None
+    cdef int code = value_ptr(record)[0] if large is None and record.value_size & PACKED else 0, count, i
+    cdef PackedReader packed
+    cdef ListPosition element
+    cdef ScorePosition spot = ScorePosition(0, 0)
+    if type(large) in (LargeList, LargeSet, LargeSortedSet) and len(large) <= INT_MAX:
+        count = len(large)
+    elif LIST_CODE <= code <= ZSET_CODE and open_record(record, code, &packed):
+        count = packed.count // 2 if code == ZSET_CODE else packed.count
+    else:
         return -1
-    if not LIST_CODE <= code <= ZSET_CODE or not open_record(record, code, &value):
-        return -1
-    while value.count:
-        each = &sort_items[count]
-        next_string(&value, &each.string)
-        if code == ZSET_CODE:
-            next_score(&value)
-        each.weight, each.score, each.number = each.string, 0, -count if sorting.descending else count
-        count += 1
-        if not sorts:
-            continue
-        if sorting.by != NULL and not find_by_pattern(engine, sorting, sorting.by, &each.string, &each.weight):
-            return -1
-        if not sorting.alpha and each.weight.ptr != NULL and not to_score(each.weight.ptr, each.weight.size, &each.score):
-            return -1
-    if sorts:
-        qsort(sort_items, count, sizeof(SortItem), by_weight if sorting.alpha else by_score_and_member)
+    items[0] = <SortItem*>malloc((<size_t>count + 1) * sizeof(SortItem))
+    if items[0] == NULL:
+        raise MemoryError
+    if type(large) is LargeList:
+        element = element_at(&(<LargeList>large).chunks, 0)
+    for i in range(count):
+        if large is None:
+            next_string(&packed, &items[0][i].string)
+            if code == ZSET_CODE:
+                next_score(&packed)
+        elif type(large) is LargeList:
+            next_element(&(<LargeList>large).chunks, &element, &items[0][i].string)
+        elif type(large) is LargeSet:
+            view_member((<LargeSet>large).entries.ptr[i], &items[0][i].string)
+        else:
+            view_member(next_item(&(<LargeSortedSet>large).ranks, &spot).row, &items[0][i].string)
     return count
+
+
+cdef bint order_items(Engine engine, SortOptions* sorting, Record* record, SortItem* items, int count) except -1:
+    """Sort the items of a record in ascending order. Return False to fall back to Python."""
+    cdef bint sorts = sorting.by == NULL or memchr(sorting.by.ptr, c"*", sorting.by.size) != NULL
+    cdef bint is_set = type(value_of(record)) is LargeSet if record.value_size == OBJECT else value_ptr(record)[0] == SET_CODE
+    cdef SortItem* each
+    cdef int i
+    # The result would depend on the set's iteration order, which depends on its encoding.
+    if is_set and sorting.by != NULL and (sorting.alpha or not sorts):
+        return False
+    for i in range(count if sorts else 0):
+        each = &items[i]
+        each.weight, each.score, each.number = each.string, 0, -i if sorting.descending else i
+        if sorting.by != NULL and not find_by_pattern(engine, sorting, sorting.by, &each.string, &each.weight):
+            return False
+        if not sorting.alpha and each.weight.ptr != NULL and not to_score(each.weight.ptr, each.weight.size, &each.score):
+            return False
+        if sorting.by != NULL and each.weight.size > WEIGHT_MAX_BYTES and count > MEMBERS_MAX_COUNT:
+            # Python limits the size of repeated weights.
+            return False
+    if sorts:
+        qsort(items, count, sizeof(SortItem), by_weight if sorting.alpha else by_score_and_member)
+    return True
 
 
 cdef bint sort_members(Engine engine, int op, Argument* a, int count, OutputBuffer* out) except -1:
     """Run SORT or SORT_RO. Return False to fall back to Python; only `out` may have changed."""
     cdef SortOptions sorting
-    cdef KeyLookup found, target
-    cdef PackedBuilder made
-    cdef Argument member, string
-    cdef int64_t first, limit, pos
-    cdef int members, which, width
-    cdef size_t start = out.size
+    cdef KeyLookup found
+    cdef SortItem* items = NULL
     if not parse_sort(a, count, op == SORT, &sorting) or not lookup_key(engine, &a[1], &found) or found.record == NULL:
         return False
     if (sorting.by != NULL or sorting.gets_count) and (engine.owns != NULL or engine.clustered or engine.scripted):
         # Patterns may refer to keys on other nodes.
         return False
-    members = load_sort_items(engine, &sorting, found.record)
-    if members < 0:
-        return False
-    first = min(max(sorting.first, <int64_t>0), <int64_t>members)
-    limit = members - first if sorting.maximum < 0 else min(sorting.maximum, members - first)
-    width = max(1, sorting.gets_count)
+    try:
+        count = view_sort_items(found.record, &items)
+        if count < 0 or not order_items(engine, &sorting, found.record, items, count):
+            return False
+        return finish_sort(engine, &sorting, &found, items, count, out)
+    finally:
+        free(items)
+
+
+cdef bint finish_sort(
+    Engine engine, SortOptions* sorting, KeyLookup* found, SortItem* items, int count, OutputBuffer* out
+) except -1:
+    """Apply LIMIT and GET, and reply with the result or store it. Return False to fall back to Python."""
+    cdef int64_t first = min(max(sorting.first, <int64_t>0), <int64_t>count), pos
+    cdef int64_t limit = count - first if sorting.maximum < 0 else min(sorting.maximum, count - first)
+    cdef int width = max(1, sorting.gets_count), which
+    cdef LargeList large = LargeList() if sorting.target != NULL and limit * width > COMPACT_MAX_COUNT else None
+    cdef KeyLookup target
+    cdef PackedBuilder made
+    cdef Argument member, string
+    cdef size_t fetched_bytes = 0
     begin_empty(&made, engine.core.scratch)
     add_number(out, c"*" if sorting.target == NULL else c":", limit * width)
     for pos in range(first, first + limit):
-        member = sort_items[members - 1 - pos if sorting.descending else pos].string
+        member = items[count - 1 - pos if sorting.descending else pos].string
         for which in range(width):
             string = member
-            if out.size - start > REPLY_UNCHECKED_BYTES:
-                return False
-            if sorting.gets_count and not find_by_pattern(engine, &sorting, sorting.gets[which], &member, &string):
-                return False
-            if sorting.target != NULL:
-                if string.ptr == NULL:
-                    string.ptr = b""
-                made.count += 1
-                if not splice(&made, made.size, 0, &string):
+            if sorting.gets_count:
+                if not find_by_pattern(engine, sorting, sorting.gets[which], &member, &string):
                     return False
-            elif string.ptr == NULL:
+                # Python limits a result that may repeat data.
+                fetched_bytes += string.size + 8
+                if fetched_bytes > REPLY_UNCHECKED_BYTES:
+                    return False
+            if sorting.target == NULL and string.ptr == NULL:
                 engine.reply_nil(out)
-            else:
+            elif sorting.target == NULL:
                 add_bulk(out, string.ptr, string.size)
-    if sorting.target != NULL and not (
-        made.count
-        and fits(&made, LIST_CODE)
-        and lookup_key(engine, sorting.target, &target)
-        and not has_blocked_client(engine, sorting.target)
-    ):
+            elif not add_sorted_element(large, &made, Argument(b"", 0) if string.ptr == NULL else string):
+                return False
+    if sorting.target != NULL and not (limit and lookup_key(engine, sorting.target, &target)):
         return False
-    count_read(engine, &found)
+    if sorting.target != NULL and has_blocked_client(engine, sorting.target):
+        return False
+    count_read(engine, found)
     engine.table.hits += sorting.hits
     engine.table.misses += sorting.misses
-    if sorting.target != NULL:
+    if large is not None:
+        set_object(engine.table, target.key, target.slot, large, 0)
+    elif sorting.target != NULL:
         store_packed(engine, &target, &made, LIST_CODE, False)
+    return True
+
+
+cdef inline bint add_sorted_element(LargeList large, PackedBuilder* packed, Argument element) except -1:
+    """Append to the result of SORT STORE, which is packed unless there is a large one. Return False if it does not fit."""
+    if large is None:
+        packed.count += 1
+        return splice(packed, packed.size, 0, &element)
+    if not push_element(&large.chunks, &element, False):
+        raise MemoryError
     return True

@@ -155,9 +155,8 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
     return True
 
 
-cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* ptr) except -1:
-    """Find an entry's node and its index in that node. Return False if it is absent."""
-    cdef list nodes = value.nodes, ids
+cdef Py_ssize_t node_of(list nodes, tuple entry) except -2:
+    """Return the index of the node that would contain an id, or -1 before the first."""
     cdef Py_ssize_t low = 0, high = len(nodes), middle
     while low < high:
         middle = (low + high) // 2
@@ -165,10 +164,17 @@ cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* 
             high = middle
         else:
             low = middle + 1
-    if not low:
+    return low - 1
+
+
+cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* ptr) except -1:
+    """Find an entry's node and its index in that node. Return False if it is absent."""
+    cdef list nodes = value.nodes, ids
+    number[0] = node_of(nodes, entry)
+    if number[0] < 0:
         return False
-    ids = nodes[low - 1].ids
-    number[0], ptr[0] = low - 1, bisect_left(ids, entry)
+    ids = nodes[number[0]].ids
+    ptr[0] = bisect_left(ids, entry)
     return ptr[0] < len(ids) and ids[ptr[0]] == entry
 
 
@@ -274,7 +280,7 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
     if type(value) is not Stream or (op == XREADGROUP and table.copies):
         return False
     if op == XREAD:
-        after = read_id(&a[count - 1])
+        after = value.last_id if a[count - 1].size == 1 and a[count - 1].ptr[0] == c"$" else read_id(&a[count - 1])
         if after is None:
             return False
     else:
@@ -324,19 +330,14 @@ cdef object read_id(Argument* string):
 cdef list entries_after(object value, tuple after, int64_t maximum):
     """Return the entries after an id, up to a maximum (0: no limit)."""
     cdef list nodes = value.nodes, ids, found = []
-    cdef Py_ssize_t low = 0, high = len(nodes), middle, i
-    if not nodes or not (<list>nodes[high - 1].ids)[len(<list>nodes[high - 1].ids) - 1] > after:
+    cdef Py_ssize_t first, number, i
+    if not nodes or not (<list>nodes[len(nodes) - 1].ids)[len(<list>nodes[len(nodes) - 1].ids) - 1] > after:
         return found
-    while low < high:
-        middle = (low + high) // 2
-        if (<list>nodes[middle].ids)[0] > after:
-            high = middle
-        else:
-            low = middle + 1
-    for middle in range(max(<Py_ssize_t>0, low - 1), len(nodes)):
-        ids = nodes[middle].ids
-        for i in range(bisect_right(ids, after) if middle < low else 0, len(ids)):
-            found.append((ids[i], (<list>nodes[middle].rows)[i]))
+    first = node_of(nodes, after)
+    for number in range(max(<Py_ssize_t>0, first), len(nodes)):
+        ids = nodes[number].ids
+        for i in range(bisect_right(ids, after) if number == first else 0, len(ids)):
+            found.append((ids[i], (<list>nodes[number].rows)[i]))
             if len(found) == maximum:
                 return found
     return found
@@ -363,6 +364,7 @@ cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* 
     cdef int count = request.count
     cdef int64_t maximum = 0
     cdef bint reverse = request.op == XREVRANGE
+    cdef size_t start = out.size
     if count != 4 and (
         count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0
     ):
@@ -371,14 +373,34 @@ cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* 
     last = parse_range_bound(&a[2] if reverse else &a[3], True)
     if first is None or last is None:
         return False
-    entries = value.range(first, last, maximum, reverse=reverse)
-    reply_stream_entries(entries, out)
+    insert_list_header(out, start, add_stream_range(value.nodes, first, last, maximum, reverse, out), -1)
     return True
+
+
+cdef int64_t add_stream_range(list nodes, tuple first, tuple last, int64_t maximum, bint reverse, OutputBuffer* out) except -1:
+    """Append the entries in an inclusive range, up to a maximum (0: no limit). Return their number."""
+    cdef Py_ssize_t number = node_of(nodes, last) if reverse else max(<Py_ssize_t>0, node_of(nodes, first)), begin, end, i, index
+    cdef int64_t count = 0
+    cdef list ids, rows
+    while 0 <= number < len(nodes):
+        ids, rows = nodes[number].ids, nodes[number].rows
+        begin = 0 if ids[0] >= first else bisect_left(ids, first)
+        end = len(ids) if ids[len(ids) - 1] <= last else bisect_right(ids, last)
+        for i in range(end - begin):
+            index = end - 1 - i if reverse else begin + i
+            reply_stream_entry(ids[index], rows[index], out)
+            count += 1
+            if count == maximum:
+                return count
+        if begin > 0 if reverse else end < len(ids):
+            break
+        number += -1 if reverse else 1
+    return count
 
 
 cdef object parse_range_bound(Argument* string, bint is_last):
     """Return the first or last id within a bound, which may be exclusive or just milliseconds; None to fall back to Python."""
-    cdef bint is_exclusive = string.size > 2 and string.ptr[0] == c"("
+    cdef bint is_exclusive = string.size > 1 and string.ptr[0] == c"(" and c"0" <= string.ptr[1] <= c"9"
     cdef Argument rest = Argument(string.ptr + is_exclusive, string.size - is_exclusive)
     cdef int64_t milliseconds = 0
     if to_int64(rest.ptr, rest.size, &milliseconds) and milliseconds >= 0:

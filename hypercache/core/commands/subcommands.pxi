@@ -266,11 +266,11 @@ cdef bint change_groups(Engine engine, int subcommand, Request* request, Argumen
         if after is None:
             return False
     if subcommand == XGROUP_CREATE:
-        (<dict>value.groups)[name] = StreamGroup(after, UNKNOWN)
+        value.create_group(name, after, UNKNOWN)
     elif subcommand == XGROUP_SETID:
         group.last_id, group.entries_read = after, UNKNOWN
     elif subcommand == XGROUP_DESTROY:
-        del (<dict>value.groups)[name]
+        value.destroy_group(name)
     elif subcommand == XGROUP_CREATECONSUMER:
         name = bytes_of(&a[4])
         result = changes = name not in <dict>group.consumers

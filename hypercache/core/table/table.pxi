@@ -289,7 +289,7 @@ cdef class Table:
             ) == 1
         if type(value) is not bytes and pack(value, room, &packed):
             return self.write(at, size, packed.ptr, packed.size, PACKED, deadline, clock, origin, slot, hashed, tags, modifies) == 1
-        text = None if type(value) is bytes else compacted(value)
+        text = None if type(value) is bytes or is_compiled_object(value) else compacted(value)
         if text is not None:
             return self.write(
                 at, size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), PACKED,

@@ -12,10 +12,12 @@ from hypercache.core import COMPILED, REASON
 from hypercache.resp.replies import double
 from hypercache.values import decoded, encoded
 from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash
+from hypercache.values.streams import Stream
 from hypercache.values.tags import without_tags
 from tests.conftest import seeds
 from tests.resp.commands.types import test_large_collections as large
 from tests.resp.exchange import NOW_MS, EngineClient
+from tests.resp.execution.test_compiled_settings import python_commands, subscribe
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
@@ -65,7 +67,8 @@ FORMS = {
     "set k m ifeq m nx|set k ex ifne ex px 9999|delifeq k m|delex k ifne m|delex k ifeq m|getset b v|rpush c m",
     "counters": "pfadd k m|pfadd k m|pfadd k v F|pfadd k M|pfadd k|pfcount k|pfcount k|pfcount k k|pfmerge k k|pfdebug todense k|"
     "pfdebug todense k|setbit k 70 1|setbit k 9000 1|append c m",
-    "fields": "hsetex k U t fields Q|hsetex k px 100000 fields W|hsetex k fields W|hsetex k fnx U t fields Q|hsetex k fields Q|"
+    "fields": "hscan k 0|hscan k p count p match *1|hrandfield k|"
+    "hsetex k U t fields Q|hsetex k px 100000 fields W|hsetex k fields W|hsetex k fnx U t fields Q|hsetex k fields Q|"
     "hsetex k fxx keepttl fields Q|hsetex k keepttl fields Q|hsetex k pxat A fields Q|hexpire k t fields N|"
     "hpexpire k t C fields N|hpexpire k t fields N|hpexpire k t fields X|hexpireat k A fields N|hpexpireat k A C fields N|"
     "hpersist k fields N|hpersist k fields X|httl k fields N|hpttl k fields N|hexpiretime k fields N|hpexpiretime k fields X|"
@@ -78,7 +81,12 @@ FORMS = {
     "zdiff 2 k k weights 1 1|zintercard 2 k k limit p|zrangestore b k n n|zrangestore k k b b byscore|zrandmember k|"
     "zrandmember k p withscores|zrandmember k n|zrank k m withscore|zrevrank k m withscore|zpopmin k p|zpopmax k n|zscan k 0|"
     "srandmember c p|spop c p|sinterstore b c c|xadd b * m m",
-    "streams": "xadd k * m m|xadd k * m m|xadd k * m m|xrange k I I|xrevrange k I I count p|xgroup create k g 0|"
+    "sorting": "rpush k M|rpush k n n|sadd k M|sadd k m|sadd b n n|zadd k S|"
+    "set 1 n|set m1 v|hset 2 f n|sort k alpha|sort k desc|sort k alpha desc limit n p|"
+    "sort k by *->f get # get *|sort k by * alpha desc|sort k by none limit 3 p desc|sort k alpha store k|"
+    "sort k alpha get * store b|smove k k m|smove k k m|smove k k m|object encoding k|del k",
+    "streams": "xread streams k $|xtrim k maxlen 9|xgroup destroy k g|"
+    "xadd k * m m|xadd k * m m|xadd k * m m|xrange k I I|xrevrange k I I count p|xgroup create k g 0|"
     "xreadgroup group g me streams k >|xpending k g I I p",
 }
 
@@ -87,8 +95,8 @@ def state_of(client):
     """Return `everything_of`, and the stamps, tags and memory use of the keys."""
     store = client.session.store
     keys = {key: (store.table.stamp_of(key), store.tags(key)) for key in list(store.keys())}
-    strings = {key: store.memory_of(key) for key in keys if type(store.peek(key)) is bytes}
-    return everything_of(client), keys, strings
+    sizes = {key: store.memory_of(key) for key in keys if type(store.peek(key)) in (bytes, Stream)}
+    return everything_of(client), keys, sizes
 
 
 def next_command(rng, family):
@@ -101,13 +109,17 @@ def test_both_engines_give_the_same_replies_state_and_snapshots(family, seed):
     rng, clients, frozen = random.Random(seed), [PythonClient(), EngineClient()], None
     for client in clients:
         client.run("hello", 2 + seed % 2)
+        client.server.packing.stream_node_max_entries = 3
+        client.server.config.events.classes = "EAn" if seed % 4 == 1 else ""
+        client.session.store.ttl_ms = 100_000 if seed % 5 == 4 else 0
         if seed % 3:
             client.keyspace.start_journals(lambda _: None)
             client.keyspace.alone = seed % 3 == 1
+    events = [subscribe(client) for client in clients]
     for _ in range(COMMANDS_COUNT):
         words, pause_ms = next_command(rng, family), rng.choice([0, 0, 0, 1, 10])
         expected, got = (client.run(*words) for client in clients)
-        assert got == expected, words
+        assert (got, events[1]) == (expected, events[0]), words
         for client in clients:
             client.now_ms += pause_ms
             # The core leaves more stale entries in the expiry index, and these affect the order of a hash's fields.
@@ -121,6 +133,35 @@ def test_both_engines_give_the_same_replies_state_and_snapshots(family, seed):
             values = {key: encoded(stores[1].table.get(key)) for key in list(stores[1].keys())}
             frozen = None if frozen else (stores[0].freeze(), stores[1].freeze(), values)
     assert state_of(clients[1]) == state_of(clients[0])
+
+
+@pytest.mark.parametrize("count", [3, 300])
+@pytest.mark.parametrize(
+    ("create", "commands"),
+    [
+        (
+            "hsetex k ex 99 fields {count} {pairs}",
+            (
+                "hexpire k 9 fields 1 1; httl k fields 1 1; hpersist k fields 1 1; hgetex k ex 9 fields 1 1; hgetdel k fields 1 1; "
+                "hsetex k ex 9 fields 1 f v; hset k f v; hget k f; hscan k 0; hgetall k; rename k new; copy new k"
+            ),
+        ),
+        (
+            "zadd k {pairs}",
+            (
+                "zunionstore to 2 k k weights 1 2; zinter 2 k to; zrangestore to k 0 -1; zrandmember k 2; zrank k 1 withscore; "
+                "zpopmin k 2; zadd k 1e3 m; sort k alpha store to; object encoding k; rename k new"
+            ),
+        ),
+        ("sadd k {pairs}", "sadd few a b; smove few k a; sort k alpha; srandmember k 2; copy k new"),
+        ("mset {pairs}", "scan 0 match 1* count 1000; set 1 v ifeq 1; delifeq 1 v; xadd s 5 f v; xrange s (1 9"),
+    ],
+    ids=lambda text: text.split()[0],
+)
+def test_everyday_commands_run_in_the_core_at_any_size(create, commands, count):
+    client = EngineClient()
+    client.run(*create.format(count=count, pairs=" ".join(f"{number} {number}" for number in range(count))).split())
+    assert python_commands(client, commands) == []
 
 
 @pytest.mark.parametrize("family", ["strings", "counters", "fields"])
@@ -221,3 +262,18 @@ def test_scans_return_the_same_pages(options):
         expected, got = (client.run("scan", cursor, *options.split()) for client in clients)
         assert got == expected
         cursor = got.split()[2]
+
+
+def test_a_copy_of_a_stream_is_equal_and_independent():
+    client = EngineClient()
+    for command in ("xadd s 1 f v", "xadd s 2 f v", "xgroup create s g 0", "xreadgroup group g me count 1 streams s >"):
+        client.run(*command.split())
+    client.now_ms += 5
+    client.run("xautoclaim", "s", "g", "me", 99, 0)
+    before = client.session.store.record(b"s").value
+    client.run("copy", "s", "t")
+    assert client.session.store.record(b"t").value == before
+    assert client.run("memory", "usage", "t") == client.run("memory", "usage", "s")
+    for command in ("xclaim t g me 0 1-0", "xreadgroup group g you streams t >", "xdel t 2-0", "xadd t 3 f v"):
+        client.run(*command.split())
+    assert client.session.store.record(b"s").value == before

@@ -307,7 +307,14 @@ cdef bint move_large_member(Engine engine, KeyLookup* source, KeyLookup* target,
     if other is None:
         if is_new:
             store_packed(engine, target, &builder, SET_CODE)
-    elif put_in_set(other, member):
-        by = None if engine.table.dirty is None else [b"sadd", bytes_of(target.key), bytes_of(member)]
-        commit_in_place(engine, target.key, target.slot, target.hashed, target.record, other, by)
+    else:
+        add_moved_member(engine, target, other, member)
     return True
+
+
+cdef int add_moved_member(Engine engine, KeyLookup* target, LargeSet value, Argument* member) except -1:
+    """Add a member to the large destination of SMOVE."""
+    if put_in_set(value, member):
+        by = None if engine.table.dirty is None else [b"sadd", bytes_of(target.key), bytes_of(member)]
+        commit_in_place(engine, target.key, target.slot, target.hashed, target.record, value, by)
+    return 0
