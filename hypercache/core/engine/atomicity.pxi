@@ -17,7 +17,7 @@ cdef int refresh_auto_sharding(Engine engine) except -1:
 
 cdef inline bint names_other_store(Engine engine, Request* request) noexcept:
     """Return whether a command may access another store, which may have another primary."""
-    return engine.core.names_database[request.op] and engine.router is not None and not (request.op == COPY and request.count == 3)
+    return engine.core.names_database[request.op] and engine.router is not None and not (request.op == COPY and request.count < 5)
 
 
 cdef inline bint concerns_sharding(Engine engine, Request* request) except -1:
