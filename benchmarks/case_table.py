@@ -229,7 +229,10 @@ DATA: Final = (
     Data("HyperLogLog", "PFADD KEY {MEMBER}", _COUNTERS, "PFADD other one two", members=20_000),
     Data("stream", _ENTRIES, _STREAMS),
     Data(
-        "stream with pending entries", _ENTRIES, _PENDING, "XGROUP CREATE KEY workers 0; XREADGROUP GROUP workers one STREAMS KEY >"
+        "stream with pending entries",
+        _ENTRIES,
+        _PENDING,
+        "XGROUP CREATE KEY workers 0; XREADGROUP GROUP workers one STREAMS KEY >; XGROUP CREATECONSUMER KEY workers two",
     ),
     Data("stream of jobs", _ENTRIES, _JOBS, "XGROUP CREATE KEY workers $"),
     Data("keyspace", "MSET {user:MEMBER VALUE}", _KEYSPACE),

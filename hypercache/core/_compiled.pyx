@@ -27,7 +27,7 @@ from random import Random
 from sys import intern
 
 from hypercache.core.handlers import CommandFastPath, ImmediateFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
-from hypercache.limits import CHANGED_KEY_BYTES, DELTA_VALUE_MIN_BYTES
+from hypercache.limits import CHANGED_KEY_BYTES, DELTA_VALUE_MIN_BYTES, WORK_AT_ONCE_BYTES
 from hypercache.limits import KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
 from hypercache.values.rdb import VALKEY_VERSION as _DUMP_VALKEY_VERSION, VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
@@ -91,6 +91,7 @@ include "commands/scores.pxi"
 include "commands/zset_ranges.pxi"
 include "commands/packed/sorted_sets.pxi"
 include "commands/bitmaps.pxi"
+include "commands/bit_reads.pxi"
 include "commands/glob.pxi"
 include "commands/sort.pxi"
 include "commands/keys.pxi"

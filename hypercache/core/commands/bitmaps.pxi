@@ -44,55 +44,23 @@ cdef bint lookup_string(Engine engine, Argument* key, StringLookup* string) exce
 cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a bitmap command. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count
-    cdef int64_t number = 0, first = 0, last = -1
+    cdef int64_t number = 0
     cdef size_t index
-    cdef uint8_t byte = 0, mask, dull
+    cdef uint8_t byte = 0, mask
     cdef StringLookup string
     cdef Argument chunk
     if op == BITOP:
         return combine_bits(engine, a, count, out)
+    if op in (GETBIT, BITCOUNT, BITPOS, BITFIELD_RO):
+        return read_bits(engine, request, a, out)
     if op == LCS:
         return run_lcs(engine, a, count, out)
     if not lookup_string(engine, &a[1], &string):
         return lookup_key(engine, &a[1], &string.found) and edit_large_string(engine, request, a, string.found.record, out)
-    if op in (BITFIELD, BITFIELD_RO):
-        return run_on_fields(engine, a, count, op == BITFIELD, &string, out)
-    if op == BITCOUNT:
-        if count == 4:
-            if not to_int64(a[2].ptr, a[2].size, &first) or not to_int64(a[3].ptr, a[3].size, &last):
-                return False
-            if first < 0 and last < first:
-                last = first = string.size
-        elif count != 2:
-            return False
-        first = max(<int64_t>0, first + <int64_t>string.size) if first < 0 else first
-        last = min(max(<int64_t>0, last + <int64_t>string.size) if last < 0 else last, <int64_t>string.size - 1)
-        count_read(engine, &string.found)
-        add_number(out, c":", hc_ones(string.ptr + first, last - first + 1) if first <= last else 0)
-        return True
-    if (
-        count != (3 if op in (BITPOS, GETBIT) else 4)
-        or not to_int64(a[2].ptr, a[2].size, &number)
-        or not 0 <= number >> 3 < DELTA_VALUE_BYTES
-    ):
+    if op == BITFIELD:
+        return run_on_fields(engine, a, count, &string, out)
+    if not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < DELTA_VALUE_BYTES:
         return False
-    if op == BITPOS:
-        if number > 1:
-            return False
-        count_read(engine, &string.found)
-        dull = 0 if number else 0xFF
-        index = hc_skip(string.ptr, string.size, dull) if string.size else 0
-        if index < string.size:
-            byte = string.ptr[index] ^ dull
-            number = 8 * index
-            while not byte & 0x80:
-                byte <<= 1
-                number += 1
-            add_number(out, c":", number)
-        else:
-            # Bits past the end count as 0, as do those of a missing key. An existing empty string gives -1.
-            add_number(out, c":", -1 if number or (string.found.record != NULL and not string.size) else 8 * string.size)
-        return True
     if op == SETRANGE:
         if not a[3].size:
             add_number(out, c":", string.size)
@@ -101,9 +69,6 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer
     index, mask = <size_t>number >> 3, 0x80 >> (number & 7)
     byte = string.ptr[index] if index < string.size else 0
     add_number(out, c":", byte & mask != 0)
-    if op == GETBIT:
-        count_read(engine, &string.found)
-        return True
     if a[3].size != 1 or not c"0" <= a[3].ptr[0] <= c"1":
         return False
     byte = byte | mask if a[3].ptr[0] == c"1" else byte & ~mask
@@ -138,6 +103,7 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
     cdef Argument value
     cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
     cdef int how, i
+    cdef int64_t total = 0
     count -= 3
     if is_word(&a[1], b"AND", 3):
         how = 0
@@ -153,9 +119,12 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
         return False
     value.ptr, value.size = <const char*>buffer, 0
     for i in range(count):
-        if not lookup_string(engine, &a[3 + i], &strings[i]):
+        if not lookup_any_string(engine, &a[3 + i], &strings[i]) or strings[i].size > INLINE_MAX_BYTES:
             return False
         value.size = max(value.size, strings[i].size)
+        total += strings[i].size
+    if total > BIT_RANGE_MAX_BYTES:
+        return False
     for i in range(count):
         count_read(engine, &strings[i].found)
         if i or how == 3:
@@ -210,13 +179,13 @@ cdef inline Wide wrap_to_field(Field* field, Wide number) noexcept nogil:
     return number - end if field.signed and number >> (field.width - 1) else number
 
 
-cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, StringLookup* string, OutputBuffer* out) except -1:
+cdef bint run_on_fields(Engine engine, Argument* a, int count, StringLookup* string, OutputBuffer* out) except -1:
     cdef Field[FIELDS_MAX_COUNT] fields
     cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
     cdef Argument value
     cdef size_t end = 0
     cdef int steps = read_fields(a, count, DELTA_VALUE_BYTES, fields, &end)
-    if steps < 0 or (end and not may_write):
+    if steps < 0:
         return False
     if not end:
         count_read(engine, &string.found)

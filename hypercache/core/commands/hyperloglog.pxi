@@ -8,6 +8,14 @@ cdef enum:
     DENSE = 0
     SPARSE = 1
     SPARSE_HIGHEST = 32
+    # The cache of estimates, and the size up to which an estimate is about as quick as a lookup.
+    ESTIMATES_COUNT = 64
+    UNCACHED_MAX_BYTES = 128
+
+# Recently counted strings, and their estimates, by the hash of the key. Redis keeps the estimate in the string's header, but here a
+# read must not change the value.
+cdef list counted_strings = [b""] * ESTIMATES_COUNT
+cdef int64_t[ESTIMATES_COUNT] counted_estimates
 
 cdef extern from *:
     """
@@ -193,6 +201,35 @@ cdef double tau(double x) noexcept nogil:
     return z / 3
 
 
+cdef void merge_registers(uint8_t* registers, const uint8_t* others) noexcept nogil:
+    cdef size_t index
+    for index in range(REGISTERS_COUNT):
+        registers[index] = max(registers[index], others[index])
+
+
+cdef bint count_one(Engine engine, StringLookup* string, OutputBuffer* out) except -1:
+    """Run PFCOUNT on one existing key."""
+    cdef uint8_t* registers = <uint8_t*>engine.core.scratch
+    cdef size_t index = string.found.hashed % ESTIMATES_COUNT
+    cdef bint caches = UNCACHED_MAX_BYTES < string.size <= DENSE_BYTES
+    cdef Argument value = Argument(<const char*>string.ptr, string.size), cached
+    cdef int[64] counts
+    cdef int64_t result = counted_estimates[index]
+    view_bytes(counted_strings[index], &cached)
+    if not caches or not is_same(&value, &cached):
+        if not tally_runs(string.ptr, string.size, counts):
+            if not decode_registers(string.ptr, string.size, registers):
+                return False
+            tally(registers, counts)
+        result = estimate(counts)
+        if caches:
+            counted_strings[index] = bytes_of(&value)
+            counted_estimates[index] = result
+    count_read(engine, &string.found)
+    add_number(out, c":", result)
+    return True
+
+
 cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run PFADD, PFCOUNT or PFMERGE. Return False, with nothing changed, to fall back to Python."""
     cdef Table table = engine.table
@@ -206,7 +243,8 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     cdef uint64_t hashed
     cdef uint8_t run
     cdef Argument string
-    if request.count > KEYS_COUNT or (engine.core.grows[op] and not engine.ensure_memory()):
+    cdef StringLookup first
+    if (op != PFADD and request.count > KEYS_COUNT) or (engine.core.grows[op] and not engine.ensure_memory()):
         return False
     keys[0] = request[0]
     if op != PFADD:
@@ -217,11 +255,8 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     if op == PFADD and edit_large_string(engine, request, a, records[0], out):
         return True
     if op == PFCOUNT and count == 1 and records[0] != NULL:
-        if tally_runs(<uint8_t*>value_ptr(records[0]), records[0].value_size, counts):
-            engine.count_lookup(records[0])
-            table.count_use(records[0])
-            add_number(out, c":", estimate(counts))
-            return True
+        first.found = KeyLookup(&a[1], request.slot, request.hashed, records[0], 0)
+        return view_string(&first) and count_one(engine, &first, out)
     memset(registers, 0, REGISTERS_COUNT)
     for i in range(count):
         if records[i] == NULL:
@@ -229,8 +264,8 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
         if not decode_registers(<uint8_t*>value_ptr(records[i]), records[i].value_size, others if i else registers):
             return False
         dense = dense or value_ptr(records[i])[4] == DENSE
-        for index in range(REGISTERS_COUNT if i else 0):
-            registers[index] = max(registers[index], others[index])
+        if i:
+            merge_registers(registers, others)
     if op == PFADD:
         changed = records[0] == NULL
         for i in range(2, request.count):

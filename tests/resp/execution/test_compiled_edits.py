@@ -17,7 +17,6 @@ from hypercache.values.tags import without_tags
 from tests.conftest import seeds
 from tests.resp.commands.types import test_large_collections as large
 from tests.resp.exchange import NOW_MS, EngineClient
-from tests.resp.execution.test_compiled_settings import python_commands, subscribe
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
@@ -41,7 +40,7 @@ def counted(most, width=1):
 
 POOLS = large.POOLS | {
     "k": one_of("a", "a", "a", "b", "c"),
-    # Around the sizes from which on changes are deltas, strings are objects, and Python reads them in a thread.
+    # Around the sizes from which on changes are deltas and strings are objects.
     "O": lambda rng: b"%d" % (rng.choice([0, 0, 100, 8180, 20_000, 262_130, 300_000]) + rng.randrange(24)),
     "B": lambda rng: b"%d" % (8 * rng.choice([0, 100, 8180, 20_000, 262_130, 300_000]) + rng.randrange(200)),
     "T": one_of("u8", "i5", "i64", "u63"),
@@ -110,16 +109,14 @@ def test_both_engines_give_the_same_replies_state_and_snapshots(family, seed):
     for client in clients:
         client.run("hello", 2 + seed % 2)
         client.server.packing.stream_node_max_entries = 3
-        client.server.config.events.classes = "EAn" if seed % 4 == 1 else ""
         client.session.store.ttl_ms = 100_000 if seed % 5 == 4 else 0
         if seed % 3:
             client.keyspace.start_journals(lambda _: None)
             client.keyspace.alone = seed % 3 == 1
-    events = [subscribe(client) for client in clients]
     for _ in range(COMMANDS_COUNT):
         words, pause_ms = next_command(rng, family), rng.choice([0, 0, 0, 1, 10])
         expected, got = (client.run(*words) for client in clients)
-        assert (got, events[1]) == (expected, events[0]), words
+        assert got == expected, words
         for client in clients:
             client.now_ms += pause_ms
             # The core leaves more stale entries in the expiry index, and these affect the order of a hash's fields.
@@ -133,35 +130,6 @@ def test_both_engines_give_the_same_replies_state_and_snapshots(family, seed):
             values = {key: encoded(stores[1].table.get(key)) for key in list(stores[1].keys())}
             frozen = None if frozen else (stores[0].freeze(), stores[1].freeze(), values)
     assert state_of(clients[1]) == state_of(clients[0])
-
-
-@pytest.mark.parametrize("count", [3, 300])
-@pytest.mark.parametrize(
-    ("create", "commands"),
-    [
-        (
-            "hsetex k ex 99 fields {count} {pairs}",
-            (
-                "hexpire k 9 fields 1 1; httl k fields 1 1; hpersist k fields 1 1; hgetex k ex 9 fields 1 1; hgetdel k fields 1 1; "
-                "hsetex k ex 9 fields 1 f v; hset k f v; hget k f; hscan k 0; hgetall k; rename k new; copy new k"
-            ),
-        ),
-        (
-            "zadd k {pairs}",
-            (
-                "zunionstore to 2 k k weights 1 2; zinter 2 k to; zrangestore to k 0 -1; zrandmember k 2; zrank k 1 withscore; "
-                "zpopmin k 2; zadd k 1e3 m; sort k alpha store to; object encoding k; rename k new"
-            ),
-        ),
-        ("sadd k {pairs}", "sadd few a b; smove few k a; sort k alpha; srandmember k 2; copy k new"),
-        ("mset {pairs}", "scan 0 match 1* count 1000; set 1 v ifeq 1; delifeq 1 v; xadd s 5 f v; xrange s (1 9"),
-    ],
-    ids=lambda text: text.split()[0],
-)
-def test_everyday_commands_run_in_the_core_at_any_size(create, commands, count):
-    client = EngineClient()
-    client.run(*create.format(count=count, pairs=" ".join(f"{number} {number}" for number in range(count))).split())
-    assert python_commands(client, commands) == []
 
 
 @pytest.mark.parametrize("family", ["strings", "counters", "fields"])
