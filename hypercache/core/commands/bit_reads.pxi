@@ -18,7 +18,7 @@ cdef bint read_bits(Engine engine, Request* request, Argument* a, OutputBuffer* 
         return count_set_bits(engine, a, count, &string, out)
     if op == BITFIELD_RO:
         return read_integers(engine, a, count, &string, out)
-    if not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < engine.reader.length_max:
+    if not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < <int64_t>engine.core.server.value_max_bytes:
         return False
     if op == BITPOS:
         return number <= 1 and find_bit(engine, a, count, number == 1, &string, out)
@@ -37,7 +37,7 @@ cdef bint read_integers(Engine engine, Argument* a, int count, StringLookup* str
     """Run ``BITFIELD_RO key [GET type offset …]``."""
     cdef Field[FIELDS_MAX_COUNT] fields
     cdef size_t end = 0
-    cdef int steps = read_fields(a, count, engine.reader.length_max, fields, &end), i
+    cdef int steps = read_fields(a, count, engine.core.server.value_max_bytes, fields, &end), i
     if steps < 0 or end:
         return False
     count_read(engine, &string.found)
