@@ -168,6 +168,10 @@ class ClusterPubSub:
 
     def count_changed(self, name: Name, count: int) -> bool:
         """Send a local subscriber count at the end of this reactor iteration, or later if it is waived. Return whether it is."""
+        if not self._interests:
+            # A new link gets all counts.
+            self._changed.pop(name, None)
+            return not self._is_in_doubt()
         # Keyspace events cannot wait for the end of a waiver, so they rely on the reported names. Tracked prefixes do too.
         may_waive = name[0] != PREFIX and not may_match_key_events(name)
         is_waived = may_waive and self._held.count_change(self._interests) and not self._is_in_doubt()

@@ -55,7 +55,7 @@ class HeldWaivers:
     def count_change(self, links: Collection[PeerLink]) -> bool:
         """Count a subscription change. Return whether the members on all links have waived it."""
         self._changes += 1
-        if links and self.links.issuperset(links):
+        if self.links.issuperset(links):
             return True
         if self._changes >= self._threshold:
             self._changes = 0

@@ -58,6 +58,8 @@ cdef class Engine:
     cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks, forwarded
     # `greets`: the session's modes allow connection commands here. `follows`: it would be plain if its reads were not tracked.
     cdef bint greets, follows
+    # Whether `Session.may_subscribe_plainly` has been true since Python last ran.
+    cdef bint may_subscribe
     # The keys that such a client has read, until they are recorded (`tracking.pxi`); or None.
     cdef list read_keys
     # On a proxy, whether GETs are simply forwarded too. Otherwise they go to Python, for its near cache or replica reads.
@@ -258,10 +260,7 @@ cdef class Engine:
             self.add_python_replies(self.python_engine.feed(b"", now_ms), out)
         if self.finishing or self.must_stop():
             return 0
-        if (self.plain or self.relays or self.follows) and self.router is not None and (
-            self.ring.view is not self.view or (self.handover is not None and self.handover.waiting is not self.waiting)
-        ):
-            self.refresh_owned_slots()
+        self.follow_ring()
         if self.buffered_size:
             self.append_to_buffer(data, size)
             data, size = self.buffered, self.buffered_size
@@ -303,6 +302,14 @@ cdef class Engine:
             self.buffered_size = self.reader.cursor
         elif self.reader.capacity > ARGUMENTS_KEPT_COUNT and not self.buffered_size:
             self.reader.release()
+        return 0
+
+    cdef inline int follow_ring(self) except -1:
+        """Reload the slots that this node serves, if they may have changed and commands may run here."""
+        if (self.plain or self.relays or self.follows) and self.router is not None and (
+            self.ring.view is not self.view or (self.handover is not None and self.handover.waiting is not self.waiting)
+        ):
+            self.refresh_owned_slots()
         return 0
 
     cdef size_t receive_large_arg(self, const char* data, size_t size) except? 0xFFFFFFFF:
@@ -557,11 +564,20 @@ cdef class Engine:
         self.scripted = session.scripted
         self.closing = session.closing
         self.waits = self.pending is not None or self.python_engine.stalled
-        self.listens = bool(session.channels)
         self.forwarded = session.forwarded
         self.tracks = session.tracking is not None and not self.forwarded
         self.reader.arguments_max = INT_MAX if self.authenticated else 1024
         self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
+        self.may_subscribe = False
+        self.refresh_modes()
+        if self.router is not None:
+            self.ring, self.handover = self.router.ownership_inputs
+        return self.refresh_store()
+
+    cdef int refresh_modes(self) except -1:
+        """Reload the part of the cached state that depends on subscriptions, transactions and held output."""
+        session = self.session
+        self.listens = bool(session.channels)
         transaction = session.transaction
         self.queue = <Transaction>transaction if type(transaction) is Transaction else None
         self.greets = session.is_plain and transaction is self.queue
@@ -572,8 +588,7 @@ cdef class Engine:
             self.plain = self.plain and not self.relays
             self.follows = self.follows and not self.router.relays
             self.relays_gets = self.relays and (<ForwardQueue>self.router.forward_queue).reads is not None
-            self.ring, self.handover = self.router.ownership_inputs
-        return self.refresh_store()
+        return 0
 
     cdef int refresh_store(self) except -1:
         """Reload the selected store, and what the user may run in it."""
@@ -724,12 +739,10 @@ cdef class Engine:
         if self.core.counts_subscribers[request.op] and self.core.fan_out.has_stale_counts:
             return False
         if self.core.subscribes[request.op]:
-            return (
-                self.authenticated
-                and not self.forwarded
-                and (self.allows == NULL or self.is_permitted(request))
-                and self.session.may_subscribe_plainly
-            )
+            if self.queue is not None or not self.authenticated or self.forwarded:
+                return False
+            self.may_subscribe = self.may_subscribe or self.session.may_subscribe_plainly
+            return self.may_subscribe and (self.allows == NULL or self.is_permitted(request))
         if self.core.is_connection[request.op] and self.queue is None:
             return (
                 (self.greets or self.follows)
@@ -840,8 +853,10 @@ cdef class Engine:
             self.refresh_store()
         elif core.logs_in[op] and self.authenticated and not self.listens and session.account.permissions is self.permissions:
             self.resp3 = session.resp == 3
-        elif core.changes_session[op] and not (core.subscribes[op] and self.listens and not self.resp3 and session.channels):
-            # Nothing that is cached changes while a RESP2 connection stays in subscriber mode.
+        elif core.changes_session[op] and core.is_connection[op] and not core.logs_in[op]:
+            # READONLY and READWRITE affect only the routing.
+            self.primaries = None
+        elif core.changes_session[op]:
             self.refresh_cached_state()
         now = monotonic_ns()
         took = max(<int64_t>0, now - core.since_ns)
@@ -938,6 +953,8 @@ cdef class Engine:
         if op >= OPS_COUNT:
             if op == self.core.publish_op:
                 return publish(self, CHANNEL_KIND, request, a, out)
+            if self.core.subscribes[op]:
+                return change_subscriptions(self, request, a, out)
             return self.core.subcommand_id[op] and run_subcommand(self, self.core.subcommand_id[op], request, a, out)
         if count < 2 and key_layout(op) != KEYS_NONE:
             return False

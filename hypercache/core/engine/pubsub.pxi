@@ -401,6 +401,34 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
     return True
 
 
+cdef bint change_subscriptions(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
+    """Run SUBSCRIBE, UNSUBSCRIBE or their forms for patterns, with at least one name. Return False to fall back to Python."""
+    cdef str command = engine.core.entries[request.op].name
+    cdef int kind = PATTERN_KIND if command[0] == "p" else CHANNEL_KIND, i
+    cdef bint leaves = "un" in command, waits = False
+    cdef bytes word = command.encode()
+    cdef dict subscribed = engine.session.channels
+    cdef Py_ssize_t shard_count = engine.session.listens[SHARD_KIND]
+    channels, session = engine.core.fan_out.channels, engine.session
+    for i in range(1, request.count):
+        if a[i].size > PATTERN_MAX_BYTES:
+            return False
+    for i in range(1, request.count):
+        name = (kind, bytes_of(&a[i]))
+        if leaves == (name in subscribed):
+            waits |= channels.leave(session, name) if leaves else channels.listen(session, name)
+        add_number(out, c">" if engine.resp3 else c"*", 3)
+        add_bulk(out, PyBytes_AS_STRING(word), PyBytes_GET_SIZE(word))
+        add_bulk(out, a[i].ptr, a[i].size)
+        add_number(out, c":", len(subscribed) - shard_count)
+    if waits:
+        engine.python_engine.hold_until_confirmed()
+    if waits or engine.listens != bool(subscribed):
+        engine.refresh_modes()
+        engine.follow_ring()
+    return request.count > 1
+
+
 cdef bint is_served(session) except -1:
     """Return whether a session's push messages go directly to its socket."""
     cdef object conn = getattr(session.push, "__self__", None)

@@ -21,7 +21,8 @@ cdef enum:
 
 # The commands that concern only their connection, so that they run here whatever store is selected and wherever it is served.
 cdef frozenset CONNECTION_COMMANDS = frozenset(
-    "ping echo select hello auth client|id client|getname client|setname client|setinfo client|capa client|no-evict".split()
+    "ping echo select hello auth readonly readwrite".split()
+    + "client|id client|getname client|setname client|setinfo client|capa client|no-evict".split()
 )
 
 

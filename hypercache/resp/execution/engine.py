@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.client_writes import OTHERS
 from hypercache.resp.execution.call import note_if_large, note_suspended
+from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.failover import closes_connection
@@ -244,6 +245,10 @@ class Engine(Executor):
     def closes_connection(self, reply: bytes) -> bool:
         """Check an error among the compiled engine's deferred replies (`hypercache.resp.execution.failover.closes_connection`)."""
         return closes_connection(self._session, reply)
+
+    def hold_until_confirmed(self) -> None:
+        """Hold the client's output until the other members know of the subscriptions that the compiled engine has changed."""
+        confirmed(self._session, b"")
 
     def wake(self) -> None:
         """Report that deferred replies have arrived."""

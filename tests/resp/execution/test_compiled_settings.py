@@ -42,6 +42,7 @@ WRITES: Final = (
 TRACKED_WRITES: Final = WRITES.replace("blpop l 0", "lpop l")
 PYTHON_COMMANDS: Final = ("client caching yes", "client caching no", "bitcount bits")
 READS: Final = "get a; mget a b; hget h f; llen l; sunion s t; zscore z a; zunion 1 z; xlen x; ttl a"
+SUBSCRIBED_NAMES: Final = ("a", "a b a", "?", "", "x" * 300)
 USERS: Final = (
     "~a* ~{a}* ~[hlsxz] ~[hlsz]2 &a +@all",
     "%R~* ~?? %W~a allchannels +@all -hset",
@@ -234,9 +235,39 @@ def test_restricted_user_reads_publishes_and_runs_transactions_in_the_core() -> 
 def test_connection_commands_need_no_python_engine_on_any_store() -> None:
     client = EngineClient(password=b"secret")
     client.session.store.log = object()
-    commands = "hello 3 auth default secret; auth secret; client setinfo lib-name x; client setname y; ping; select 0; client id"
+    commands = "hello 3 auth default secret; auth secret; client setinfo lib-name x; client setname y; ping; select 0; readonly"
     assert not [each for each in python_calls(client, commands) if "Executor" in each]
     assert (client.session.resp, client.session.name, client.session.authenticated) == (3, b"y", True)
+
+
+@pytest.mark.parametrize("seed", seeds(3, 30))
+def test_both_engines_subscribe_alike(seed: int) -> None:
+    rng, clients = random.Random(seed), (PythonClient(), EngineClient())
+    commands = [
+        f"{kind}{verb} {names}" for kind in ("", "p") for verb in ("subscribe", "unsubscribe") for names in SUBSCRIBED_NAMES
+    ]
+    commands += [
+        "ssubscribe a",
+        "sunsubscribe",
+        "publish a m",
+        "set a 1",
+        "ping",
+        "hello 3",
+        "hello 2",
+        "reset",
+        "multi",
+        "exec",
+    ] * 2
+    commands += ["client reply skip", "pubsub numsub a", "unsubscribe", "punsubscribe"]
+    for _ in range(150):
+        data = requests(";".join(rng.choices(commands, k=rng.choice([1, 2, 10]))))
+        assert clients[1].raw(data) == clients[0].raw(data)
+    assert everything_of(clients[0]) == everything_of(clients[1])
+
+
+def test_subscriptions_need_no_python_command() -> None:
+    called = python_calls(EngineClient(), "subscribe a b; psubscribe c*; unsubscribe a b none; punsubscribe c*; get a")
+    assert not [each for each in called if "commands.py" in each or "Executor" in each]
 
 
 def test_auth_in_the_core_applies_the_new_users_rules_at_once() -> None:

@@ -456,13 +456,17 @@ cluster = container(
 # Connection flags
 
 
-@_declare("readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection", complexity="O(1)")
+@_declare(
+    "readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection", direct="reload", complexity="O(1)"
+)
 def readonly(session: Session, args: list[bytes]) -> bytes:
     session.readonly = True
     return OK
 
 
-@_declare("readwrite", 1, "loading stale fast", "Disables reads from replicas.", belongs="connection", complexity="O(1)")
+@_declare(
+    "readwrite", 1, "loading stale fast", "Disables reads from replicas.", belongs="connection", direct="reload", complexity="O(1)"
+)
 def readwrite(session: Session, args: list[bytes]) -> bytes:
     session.readonly = False
     return OK
