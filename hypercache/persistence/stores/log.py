@@ -209,15 +209,15 @@ class StoreLog(Sink):
 
     def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]]) -> bytes | None:
         """Return the batch for a set of changes, or None if there is nothing to write."""
-        stores = {store.name: store for store in self._stores()}
+        stores = {store.name: store for store in self._stores()} if levels else {}
         batch = Batch()
-        for name in generation.keys() | levels.keys():
+        for name in generation.keys() | levels.keys() if levels else generation:
             store = generation[name].store if name in generation else stores.get(name)
             # After a restart, replaying the cluster state recreates earlier incarnations: ignore those.
             if store is not None and store.created > self._latest.get(name, 0):
                 self._latest[name] = store.created
                 batch.begun(name.encode(), store.created, store.stamp)
-        epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores}
+        epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores} if levels else {}
         _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged)
         return batch.take() if batch.count else None
 

@@ -12,7 +12,7 @@ from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
-from hypercache.limits import PERSIST_WHOLE_BYTES
+from hypercache.limits import PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores.records import (
@@ -335,11 +335,22 @@ class StoreRecovery:
         return head
 
     def _require_torn(self, name: str, begin: int, bad_record: BadRecord) -> bytes:
-        """Return the file's content from ``begin`` on if the bad record was never durable. Otherwise raise LogDamagedError."""
+        """Return the file's content from ``begin`` on if the bad record was never durable. Otherwise raise LogDamagedError.
+
+        The result is empty if only zeros follow.
+        """
+        if not bad_record.checksum_ok and self._is_blank_from(name, begin):
+            return b""
         tail = self._disk.read(name, begin, self._disk.size(name))
         if bad_record.checksum_ok or not is_unsynced(tail, begin, bad_record.offset - begin, KINDS):
             raise self._damaged(name, bad_record.offset, bad_record.reason)
         return tail
+
+    def _is_blank_from(self, name: str, begin: int) -> bool:
+        """Return whether a file ends in zeros from an offset on. Reading a preallocated segment in one piece takes far longer."""
+        zeros = bytes(PERSIST_READ_BYTES)
+        offsets = range(begin, self._disk.size(name), len(zeros))
+        return all(zeros.startswith(self._disk.read(name, offset, len(zeros))) for offset in offsets)
 
     def _is_complete(self) -> bool:
         last = self._last

@@ -132,13 +132,16 @@ class StoreSegments(SegmentedLog):
     def append_unsynced(self, batch: bytes) -> None:
         """Append a batch without syncing. Raises DiskFullError, with nothing written, if it does not fit."""
         data = batch + LogBatch(self._durable).encode_frame()
-        with self._translate_errors():
+        # Every batch passes here, and `_translate_errors` would cost as much as the write.
+        try:
             full = self._add(data)
             if full is not None:
                 # Sync, so that the truncated data cannot reappear after the next append.
                 self._opened.sync()
                 self._durable = self.end
                 self._refuse(full, f"{self.name} cannot grow")
+        except OSError as error:
+            raise self._failed(error) from error
         self.size += len(data)
         self.written += len(data)
 

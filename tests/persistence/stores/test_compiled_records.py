@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, LogDamagedError
-from hypercache.limits import HEADER_BYTES, PERSIST_BATCH_BYTES, PERSIST_PART_BYTES
+from hypercache.limits import HEADER_BYTES, PERSIST_BATCH_BYTES, PERSIST_PART_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.segments import segment_name
 from hypercache.persistence.stores import recovery as store_recovery
 from hypercache.persistence.stores.records import Batch
@@ -241,6 +241,19 @@ def test_recovery_does_not_apply_records_one_by_one_in_python(monkeypatch: pytes
     assert node.save() is None
     assert node.again(*LOG, boot=3).held() == node.held()
     assert not one_by_one
+
+
+def test_the_unused_end_of_a_segment_is_not_read_in_one_piece(monkeypatch: pytest.MonkeyPatch) -> None:
+    settings = ("mode=log", f"segment={2 * PERSIST_WHOLE_BYTES}")
+    node = StoreNode(SimulatedDisk(), *settings)
+    node.store.put(b"key", b"value")
+    node.settle()
+    read, sizes = SimulatedDisk.read, []
+    monkeypatch.setattr(
+        SimulatedDisk, "read", lambda disk, name, at, size: sizes.append((name, size)) or read(disk, name, at, size)
+    )
+    assert node.again(*settings).held() == node.held()
+    assert max(size for name, size in sizes if name.startswith("log")) <= PERSIST_WHOLE_BYTES
 
 
 @pytest.mark.parametrize("saved", [False, True])
