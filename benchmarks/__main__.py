@@ -28,6 +28,7 @@ NAMES = (
     "ring",
     "filters",
     "eviction",
+    "fragmentation",
     "persistence",
     "storage",
     "transfer",
@@ -52,7 +53,8 @@ _MODULES = {"json": "json_documents"}
 @click.option(
     "--rounds",
     type=click.IntRange(1),
-    help="Rounds per median.  [default: 5; commands, deployments, safe_writes, transfer, workers 3; eviction 15; --quick 1]",
+    help="Rounds per median.  "
+    "[default: 5; commands, deployments, safe_writes, transfer, workers 3; eviction 15; fragmentation, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -101,6 +103,7 @@ def main(
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
+        "fragmentation": {"only": selection["only"]},
         "peers": selection,
         "safe_writes": {"only": selection["only"], "seconds": seconds},
         "transfer": {"only": selection["only"], "scale": scale},
