@@ -849,15 +849,7 @@ cdef class Engine:
             reply = function(session, arguments)
         except Exception as failure:
             reply = core.explain(session, core.entries[op], failure)
-        if op == core.select_op:
-            self.refresh_store()
-        elif core.logs_in[op] and self.authenticated and not self.listens and session.account.permissions is self.permissions:
-            self.resp3 = session.resp == 3
-        elif core.changes_session[op] and core.is_connection[op] and not core.logs_in[op]:
-            # READONLY and READWRITE affect only the routing.
-            self.primaries = None
-        elif core.changes_session[op]:
-            self.refresh_cached_state()
+        self.refresh_after(op)
         now = monotonic_ns()
         took = max(<int64_t>0, now - core.since_ns)
         core.since_ns = now
@@ -895,6 +887,21 @@ cdef class Engine:
         if out.size + self.large_bytes > self.replies_max:
             self.large = True
         return True
+
+    cdef inline int refresh_after(self, int op) except -1:
+        """Reload the cached state that a command's function may have changed."""
+        cdef SharedState core = self.core
+        session = self.session
+        if op == core.select_op:
+            self.refresh_store()
+        elif core.logs_in[op] and self.authenticated and not self.listens and session.account.permissions is self.permissions:
+            self.resp3 = session.resp == 3
+        elif core.changes_session[op] and core.is_connection[op] and not core.logs_in[op]:
+            # READONLY and READWRITE affect only the routing.
+            self.primaries = None
+        elif core.changes_session[op]:
+            self.refresh_cached_state()
+        return 0
 
     cdef inline int note_if_large(self, Request* request, size_t reply_bytes) except -1:
         """Report a command to the monitor if its request or reply reaches a size threshold."""
