@@ -247,6 +247,8 @@ def apply_flush(store: Store, stamp: int) -> None:
     store.observe(stamp)
     store.floor = stamp
     store.table.sift(stamp)
+    # A record may survive the flush although the base of its deltas does not.
+    store.operation_log.clear()
     store.leases.clear()
 
 

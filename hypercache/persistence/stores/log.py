@@ -191,6 +191,14 @@ class StoreLog(Sink):
         if not self._busy:
             self._advance()
 
+    def note_snapshot(self) -> None:
+        """Forget the logged versions of large values that a snapshot taken now would lack, for example after an eviction."""
+        stores = {store.name: store for store in self._stores()}
+        for (name, key), (logged, _) in list(self._acknowledged.stamps.items()):
+            stamp = stores[name].table.stamp_of(key) if name in stores else 0
+            if not stamp or (stamp != logged and not stores[name].operation_log.leads_to(key, stamp)):
+                self._acknowledged.forget(name, key)
+
     def drop_before(self, number: int) -> None:
         """Remove the segments before ``number``."""
         self._journal.run(partial(self._segments.drop_before, number), self._dropped)
@@ -458,7 +466,8 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
         stamp = record.stamp
         # A merged delta applies only to its base, so every logged version that a chain passes through must be recorded.
         large = record.size >= DELTA_VALUE_MIN_BYTES or store.operation_log.leads_to(key, stamp)
-        if change.follows and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
+        # A flush may have removed the base of a deadline change, but not its result.
+        if change.follows > store.floor and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
         elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
             batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))

@@ -450,7 +450,9 @@ class StoreRecovery:
         elif operation == _APPLY:
             self._apply_command(offset, store, message, stamp)
         elif operation == _EXPIRE and more is not None and more.follows:
-            if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, more.follows) is None:
+            # One record may stand for several deadline changes, and a snapshot may have the version between two of them.
+            follows = max(more.follows, store.table.stamp_of(key))
+            if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, follows) is None:
                 # Any local version of the key is older than the missing base record.
                 self.orphans += 1
                 store.apply_delete(key, stamp)

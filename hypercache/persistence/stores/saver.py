@@ -216,6 +216,8 @@ class Saver(Sink):
         self._started_ms = int(self._wall() * 1000)
         self._changes_before, self._drops_before = self.changes, self.drops
         self._chunks = frozen_chunks(self._stores(), self._levels.all())
+        if self._log is not None:
+            self._log.note_snapshot()
         followed = self._log is not None
         self._file = SnapshotFile(self._disk, self._node_id, self._boot, number, followed=followed, manifest=self._manifest)
         self._journal.run(partial(self._file.begin, self._now_hlc()), self._on_written)
