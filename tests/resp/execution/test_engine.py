@@ -174,7 +174,7 @@ def test_command_exception_is_an_error_reply_and_the_connection_stays_open(monke
         request("ping")
         + request("move", "a", 1)
         + request("memory", "usage", "a")
-        + request("httl", "a", "fields", 1, "f")
+        + request("xsetid", "a", "1-1")
         + request("ping")
     )
     assert client.raw(data) == b"+PONG\r\n" + 3 * error + b"+PONG\r\n"
