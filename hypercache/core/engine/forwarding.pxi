@@ -56,6 +56,8 @@ cdef class ForwardQueue:
     cdef bint lane_resp3
     # The Raft log that has admitted a simple SET since the last flush, or None.
     cdef object admitting
+    # The log that has accepted a GET in this round, or None.
+    cdef object reading
     cdef dict bundles
     # Batches to submit to reply barriers and Raft logs (`reply_barrier.pxi`).
     cdef list barrier_batches
@@ -139,7 +141,7 @@ cdef class ForwardQueue:
         """Submit all complete batches to their barriers and logs, and start the counts. No connection resumes meanwhile."""
         cdef ReplicaCount count
         self.busy += 1
-        self.admitting = None
+        self.admitting = self.reading = None
         try:
             submit_all(self.barrier_batches)
             for count in self.replica_counts:

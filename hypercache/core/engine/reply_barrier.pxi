@@ -298,10 +298,10 @@ cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request*
 
 
 cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
-    """Return whether a log accepts a command. The result for one simple SET is reused for the whole round."""
+    """Return whether a log accepts a command. The result for one simple SET is reused for the round, and that for a GET too."""
     cdef ForwardQueue queue = engine.router.forward_queue
     cdef bint is_plain = request.op == SET and request.count == 3
-    if request.op == GET or (is_plain and queue.admitting is log):
+    if (request.op == GET and queue.reading is log) or (is_plain and queue.admitting is log):
         return True
     entry = engine.core.entries[request.op]
     if engine.core.writes[request.op] and (not entry.logged or entry.name == "restore"):
@@ -310,6 +310,8 @@ cdef bint is_admitted(Engine engine, log, Request* request, list arguments) exce
         return False
     if is_plain:
         queue.admitting = log
+    elif request.op == GET:
+        queue.reading = log
     return True
 
 
