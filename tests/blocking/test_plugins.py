@@ -28,6 +28,8 @@ def test_clients_are_served_in_order_and_a_larger_request_holds_up_no_other(any_
     route.ask("SET @k 4")
     route.cluster.wait_reply(clients[4].replies)
     assert [client.replies for client in clients] == [[], [3], [2], [1], [0], [], []]
+    # An attempt that is still in flight would get the next data first.
+    route.cluster.run(SETTLE_SECONDS)
     route.ask("INCRBY @k 6")
     route.cluster.wait_reply(clients[5].replies)
     assert [clients[number].replies for number in (0, 5, 6)] == [[1], [0], []]

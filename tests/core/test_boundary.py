@@ -6,7 +6,7 @@ import ast
 import inspect
 import re
 from abc import ABCMeta
-from collections import deque
+from collections import OrderedDict, deque
 from pathlib import Path
 from random import Random
 
@@ -25,7 +25,7 @@ STUB = ast.parse((CORE / "_compiled.pyi").read_text())
 CONTRACTS = ast.parse((CORE / "contracts.py").read_text())
 # The classes that the core uses without a protocol: standard types, and those that it imports.
 KNOWN_CLASSES = (
-    *(ABCMeta, Random, bytes, deque, dict, int, list, set, slice, str),
+    *(ABCMeta, OrderedDict, Random, bytes, deque, dict, int, list, set, slice, str),
     *(ImmediateFastPath, RaftFastPath, registry.ValueType, hashes.Hash, lists.List, sets.Set, sorted_sets.SortedSet),
     expiring_hashes.ExpiringHash,
     *(streams.Stream, streams.Node, streams.Group, streams.Consumer, streams.Deliveries, streams.Pending),

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import gc
 import random
 from collections import deque
 
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.store.defragmenter import slab_usage
 
 if COMPILED:
     from hypercache.core._compiled import KeyStamps, StampQueue
@@ -57,10 +55,3 @@ def test_a_stamp_queue_equals_a_deque(seed: int) -> None:
     queue.clear()
     with pytest.raises(IndexError):
         queue.popleft()
-
-
-def test_key_stamps_report_their_memory() -> None:
-    gc.collect()
-    before = slab_usage().allocated
-    stamps = KeyStamps((b"%d" % number, number) for number in range(1000))
-    assert stamps.__sizeof__() == pytest.approx(slab_usage().allocated - before, abs=100)

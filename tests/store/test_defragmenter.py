@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
@@ -17,6 +18,9 @@ from tests.store.stores import NOW, make_keyspace, never, store_of
 
 if TYPE_CHECKING:
     from hypercache.store import Keyspace
+
+if COMPILED:
+    from hypercache.core._compiled import KeyStamps
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
@@ -162,3 +166,10 @@ def test_in_a_process_with_an_allocator_of_its_own(call: str) -> None:
     program = f"import {__name__} as tests; tests.{call}"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
+
+
+def test_key_stamps_report_their_memory() -> None:
+    gc.collect()
+    before = slab_usage().allocated
+    stamps = KeyStamps((b"%d" % number, number) for number in range(1000))
+    assert stamps.__sizeof__() == pytest.approx(slab_usage().allocated - before, abs=100)
