@@ -19,6 +19,11 @@ class CommandRunnerLike:
     def answer(self, replies: bytes, sent_count: int = 0) -> Any: ...
 
 
+class GrantsLike:
+    @property
+    def prefixes(self) -> Any: ...
+
+
 class InboundStreamLike:
     def applied_batch(self, position: int, settled: int, store: str, batch: bytes, delta_keys: Any = ()) -> None: ...
 
@@ -26,6 +31,10 @@ class InboundStreamLike:
 class LinkLike:
     @property
     def line(self) -> Any: ...
+
+
+class OperationLogLike:
+    def since(self, key: bytes, follows: int, stamp: int) -> Any: ...
 
 
 class ResponderLike:
@@ -49,7 +58,7 @@ class WaitQueuesLike:
 
 
 _CORE_CONTRACTS: Final = (
-    *(ChannelsLike, CommandRunnerLike, InboundStreamLike, LinkLike),
+    *(ChannelsLike, CommandRunnerLike, GrantsLike, InboundStreamLike, LinkLike, OperationLogLike),
     *(ResponderLike, ServerLike, TombstonesLike, WaitQueuesLike),
 )
 

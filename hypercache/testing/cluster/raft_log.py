@@ -118,9 +118,7 @@ class GroupMember:
 
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose an entry, once ``admit`` allows it. Fires with its result when this node has applied it."""
-        result: Deferred[bytes] = Deferred()
-        self._log.propose(self, data, result, admit)
-        return result
+        return self._log.propose(self, data, admit)
 
     def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
         """Return the index and data of the stores' entries after an index; None if more than ``max_count`` entries follow it."""
@@ -253,8 +251,13 @@ class SimulatedLog:
 
     # Requests from members
 
-    def propose(self, member: GroupMember, data: bytes, result: Deferred[bytes], admit: Callable[[], Verdict] | None) -> None:
+    def propose(self, member: GroupMember, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Deliver a proposal to the leader after a delay."""
+        result: Deferred[bytes] = Deferred()
+        self._send(member, data, result, admit)
+        return result
+
+    def _send(self, member: GroupMember, data: bytes, result: Deferred[bytes], admit: Callable[[], Verdict] | None) -> None:
         if self.members.get(member.node_id, member) is not member:
             return
         verdict = Verdict.SERVE if admit is None else admit()
@@ -263,7 +266,7 @@ class SimulatedLog:
         elif verdict is Verdict.REFUSE:
             self._clock.schedule(self._latency(), _reject, member, self, result, NotLeaderError(0))
         elif member.node_id in self.members:
-            self._clock.schedule(_POLL_INTERVAL_SECONDS, self.propose, member, data, result, admit)
+            self._clock.schedule(_POLL_INTERVAL_SECONDS, self._send, member, data, result, admit)
 
     def change_members(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
         """Change the members after a delay."""
