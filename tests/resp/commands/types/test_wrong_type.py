@@ -26,7 +26,10 @@ def test_custom_type_reports_its_name_encoding_and_size() -> None:
     holding(client, b"K")
     assert client.run("type", "K") == b"+counter\r\n"
     assert client.run("object", "encoding", "K") == b"$7\r\nbounded\r\n"
-    assert 100 < int(client.run("memory", "usage", "K")[1:]) < 200
+    client.run("set", "E", "")
+    counter, empty = (int(client.run("memory", "usage", key)[1:]) for key in "KE")
+    # The overhead of a record differs between the two tables.
+    assert 100 <= counter - empty < 150
 
 
 def test_copy_is_independent_and_rename_keeps_the_value() -> None:
