@@ -30,6 +30,7 @@ from hypercache.persistence.stores.records import (
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.persistence.stores.synced_epochs import RecoveredEpochs
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
+from hypercache.slots import slot_of
 from hypercache.wire import Operation
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
 
@@ -67,6 +68,9 @@ class RecoverableStore(Protocol):
 
     def discard_all(self) -> None:
         """Reset the store to its initial, empty state."""
+
+    def is_later(self, key: bytes, stamp: int) -> bool:
+        """Return whether a stamp is later than the local version."""
 
     def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int) -> bool:
         """Apply a record unless the local version is at least as new."""
@@ -123,7 +127,8 @@ class StoreRecovery:
         self._last: StoreFile | None = None
         self._ended = False
         self._parts: _Parts | None = None
-        # `orphans`: changes whose base record was missing, so that the key was deleted. `dropped`: records of stores that could
+        self._orphaned: dict[tuple[str, bytes], int] = {}  # by store and key, the stamp of the last orphan
+        # `orphans`: changes whose base record was missing, so that the key was removed. `dropped`: records of stores that could
         # not be created.
         self.records = self.orphans = self.dropped = 0
         self.bytes_read = self.bytes_total = 0
@@ -166,6 +171,7 @@ class StoreRecovery:
         for number in retained:
             yield from self._read_segment(number, last=number == retained[-1])
         self.next_number = expected
+        self._forget_orphaned_epochs()
         self.complete = self._is_complete()
 
     def repair(self) -> None:
@@ -445,17 +451,14 @@ class StoreRecovery:
             local_stamp = store.table.stamp_of(key)
             if store.apply_commands(key, message.value, deadline_of(message.ttl, stamp), stamp, more.follows, self._replay) is None:
                 _require(local_stamp != more.follows, offset, _NOT_REPLAYED)
-                self.orphans += 1
-                store.apply_delete(key, stamp)
+                self._remove_orphan(store, message, stamp)
         elif operation == _APPLY:
             self._apply_command(offset, store, message, stamp)
         elif operation == _EXPIRE and more is not None and more.follows:
             # One record may stand for several deadline changes, and a snapshot may have the version between two of them.
             follows = max(more.follows, store.table.stamp_of(key))
             if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, follows) is None:
-                # Any local version of the key is older than the missing base record.
-                self.orphans += 1
-                store.apply_delete(key, stamp)
+                self._remove_orphan(store, message, stamp)
         elif sets and more is not None and more.part is not None:
             self._add_chunk(offset, store, message, stamp, more.part)
         elif sets:
@@ -466,6 +469,21 @@ class StoreRecovery:
             raise BadRecord(offset, f"operation {operation} is not valid in a store's log", checksum_ok=True)
         if more is not None and more.version_vector is not None:
             store.restore_vector(key, stamp, more.version_vector)
+
+    def _remove_orphan(self, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:
+        """Remove the outdated version of a key whose change lacks its base.
+
+        It leaves no tombstone, which would keep the other replicas from restoring the key, or delete it there too.
+        """
+        self.orphans += 1
+        self._orphaned[message.store, message.key] = stamp
+        store.table.delete(message.key)
+
+    def _forget_orphaned_epochs(self) -> None:
+        """Mark the slots as out of sync that lack a change, unless a later record has replaced it."""
+        for (name, key), stamp in self._orphaned.items():
+            if name in self.levels and self._by_name[name].is_later(key, stamp):
+                self.levels[name].slots.pop(slot_of(key), None)
 
     def _apply_command(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:
         value = message.value

@@ -10,7 +10,9 @@ from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.persistence.segments import segment_name
 from hypercache.persistence.stores import records
 from hypercache.persistence.stores.records import Batch
-from hypercache.persistence.stores.segments import StoreSegments, snapshot_name
+from hypercache.persistence.stores.segments import ALWAYS, StoreSegments, snapshot_name
+from hypercache.resp.replies import bulks
+from hypercache.slots import slot_of
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.values import Encoded
 from hypercache.values.expiring_hashes import ExpiringHash
@@ -305,19 +307,49 @@ def test_hole_is_a_torn_write_after_the_last_sync_and_corruption_before_it() -> 
             StoreNode(with_hole(places[number] + 40), *LOG, boot=2)
 
 
-def test_deadline_change_without_its_base_record_removes_the_old_value() -> None:
-    disk = SimulatedDisk()
-    segments = StoreSegments(disk, NODE, 1, fsync=2, segment_bytes=1 << 16)
-    segments.begin(0)
-    stamp = EPOCH_MS << 80 | NODE
+def stamp_of(version: int) -> int:
+    return (EPOCH_MS << 16) + version << 64 | NODE
+
+
+def with_orphan(change: str) -> Batch:
+    """Return a batch with version 1 of a key, and a change from version 2 to 3."""
     batch = Batch()
-    batch.put(b"default", b"key", b"an old value", 0, stamp)
-    batch.expire(b"default", b"key", EPOCH_MS + 5000, stamp + (3 << 64), stamp + (2 << 64))
-    batch.expire(b"default", b"other", EPOCH_MS + 5000, stamp + (3 << 64), stamp + (2 << 64))
+    batch.put(b"default", b"key", b"an old value", 0, stamp_of(1))
+    if change == "deadline":
+        batch.expire(b"default", b"key", EPOCH_MS + 5000, stamp_of(3), stamp_of(2))
+    else:
+        batch.put_delta(b"default", b"key", 0, (stamp_of(2), stamp_of(3), bulks([b"APPEND", b"key", b"!"])))
+    return batch
+
+
+def recovered_from(batch: Batch) -> StoreNode:
+    disk = SimulatedDisk()
+    segments = StoreSegments(disk, NODE, 1, fsync=ALWAYS, segment_bytes=1 << 16)
+    segments.begin(0)
     segments.write(batch.take())
-    again = StoreNode(disk, *LOG, boot=2)
-    assert again.held() == {}
-    assert again.store.tombstone(b"key") == stamp + (3 << 64)
+    return StoreNode(disk, *LOG, boot=2)
+
+
+@pytest.mark.parametrize("change", ["deadline", "delta"])
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_change_without_its_base_removes_the_old_value_and_lets_a_replica_restore_the_key(change: str, version: int) -> None:
+    node = recovered_from(with_orphan(change))
+    assert node.held() == {}
+    # Anti-entropy would spread a tombstone to a replica with version 2, and not fetch version 3.
+    assert node.store.slot_summary(slot_of(b"key")) == []
+    assert node.store.apply_put(b"key", b"restored", 0, stamp_of(version))
+    node.settle()
+    assert node.again(*LOG, boot=3).held() == {b"key": (b"restored", 0, stamp_of(version))}
+
+
+@pytest.mark.parametrize("change", ["deadline", "delta"])
+@pytest.mark.parametrize("is_overwritten", [False, True])
+def test_a_slot_that_has_lost_a_change_is_no_longer_in_sync(change: str, is_overwritten: bool) -> None:
+    batch, epochs = with_orphan(change), {slot_of(b"key"): 5, slot_of(b"other"): 5}
+    batch.levels(b"default", epochs, stamp_of(3))
+    if is_overwritten:
+        batch.delete(b"default", b"key", stamp_of(4))
+    assert recovered_from(batch).kept.levels.epochs_of("default", 0) == (epochs if is_overwritten else {slot_of(b"other"): 5})
 
 
 def test_a_missing_segment_is_refused() -> None:
