@@ -43,12 +43,13 @@ _TTL_ONLY_MIN_BYTES: Final = 1024
 class _Pending:
     """The unwritten changes of one store."""
 
-    __slots__ = ("corrected", "flushed", "keys", "store")
+    __slots__ = ("corrected", "dropped", "flushed", "keys", "store")
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self.keys: Outbox[None] = Outbox(sys.maxsize)
         self.flushed = False
+        self.dropped = False  # whether a slot was dropped, so that a missing key may be alive on other nodes
         # After a clock correction, the stamp above which earlier records are invalid; 0 for none.
         self.corrected = 0
 
@@ -141,6 +142,8 @@ class StoreLog(Sink):
     def dropped(self, store: Store) -> None:
         """Forget the logged versions of large values, because the next snapshot lacks those of the slot."""
         self._acknowledged.stamps.clear()
+        if store.dirty or store.name in self._pending:
+            self._pending_of(store).dropped = True
 
     def on_iteration_end(self) -> None:
         """Write this reactor iteration's changes, unless the disk is busy."""
@@ -451,7 +454,7 @@ def _add_changes(
             before = batch.size
             special = batch.put_changed(store, name, changes, acknowledged)
             if special is not None:
-                _add(batch, store, name, *special, acknowledged)
+                _add(batch, pending, name, *special, acknowledged)
             elif batch.size - before < PERSIST_BATCH_BYTES:
                 break
     for store, changed in levels.items():
@@ -460,7 +463,8 @@ def _add_changes(
             batch.levels(store.name.encode(), reached, store.stamp)
 
 
-def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps) -> None:
+def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps) -> None:
+    store = pending.store
     record = store.record(key)
     if record is not None:
         stamp = record.stamp
@@ -475,8 +479,8 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
             acknowledged.record_sent(store.name, key, stamp, is_full_value=True)
         return
     stamp = store.tombstone(key)
-    if not stamp and not change.follows and change.floor == store.floor:
-        # The key left no tombstone (it was evicted), but its logged version must not be restored.
+    if not stamp and not pending.dropped and change.floor == store.floor:
+        # The key left no tombstone (it was evicted or has expired), but its logged version must not be restored.
         stamp = change.stamp
     if stamp:
         batch.delete(name, key, stamp, store.vector_of(key, stamp))

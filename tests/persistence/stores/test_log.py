@@ -12,6 +12,7 @@ from hypercache.errors import StorageError
 from hypercache.persistence.stores.fsync_guard import MISCONF
 from hypercache.persistence.stores.log import NOT_KEPT
 from hypercache.resp.replies import error
+from hypercache.slots import slot_of
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode, client_of, copied, log_files, records_in
 from tests.store.large_values import CHANGES
@@ -182,6 +183,38 @@ def test_a_key_that_was_evicted_before_it_was_written_does_not_come_back_with_it
     node.store.table.delete(b"key")
     node.settle()
     assert node.again(*ALWAYS).held() == {}
+
+
+def test_a_key_that_expired_before_its_new_deadline_was_written_does_not_come_back() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    node.keyspace.alone = True
+    node.store.put(b"key", b"value")
+    # The disk is busy with the value until the deadline has passed.
+    node.turn()
+    node.store.set_deadline(b"key", node.now_ms + 5)
+    node.turn()
+    node.clock.advance(0.01)
+    node.settle()
+    assert node.again(*ALWAYS).held() == {}
+
+
+@pytest.mark.parametrize("change", ["value", "deadline"])
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_key_whose_slot_was_dropped_before_it_was_written_is_not_logged_as_deleted(change: str, is_queued: bool) -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    node.store.put(b"key", b"old")
+    node.turn()
+    node.store.put(b"key", b"new") if change == "value" else node.store.set_deadline(b"key", node.now_ms + 5000)
+    if is_queued:
+        node.turn()
+    moved = node.held()
+    node.changes.drop_slot(node.store, slot_of(b"key"))
+    node.settle()
+    # Anti-entropy would spread such a deletion to the slot's new replicas.
+    assert not node.again(*ALWAYS, disk=copied(node.disk)).store.tombstone(b"key")
+    node.store.apply_put(b"key", *moved[b"key"])
+    node.settle()
+    assert node.again(*ALWAYS).held() == moved
 
 
 def test_replicated_changes_are_logged() -> None:
