@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from binascii import crc32
 from functools import partial
+from itertools import compress
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -358,6 +359,12 @@ class Router:
         if quorum is not None and self._quorum is not None:
             return self._quorum.primaries(quorum)
         return self._ring.view.of(store.name).primaries_by(store.replicas or self._replicas)
+
+    def primary_nodes(self, store: Store) -> set[int]:
+        """Return the distinct `primaries`, without a pass over all slots."""
+        quorum = self._quorum_of(store)
+        view = self._ring.view.of(store.name) if quorum is None else self._ring.committed
+        return set(compress(view.acting(self.count_of(store) if quorum is None else quorum.replicas), view.table.sizes))
 
     def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Raise AssertionError. Only a proxy delegates such commands; a node runs them itself."""

@@ -244,7 +244,7 @@ class ScatterGather:
         """
         store: Any = session.store
         is_local = session.clustered and "write" not in entry.flags
-        nodes = {self._router.view.own_id} if is_local else set(self._router.primaries(store))
+        nodes = {self._router.view.own_id} if is_local else self._router.primary_nodes(store)
         if 0 in nodes and not self._router.version and self._may_retry(task):
             self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             return

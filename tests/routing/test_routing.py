@@ -133,6 +133,21 @@ def test_keyspace_commands_combine_the_results_of_all_nodes() -> None:
     assert client.run("RANDOMKEY") in set(map(bulk, keys))
 
 
+@pytest.mark.parametrize("gone", [(), (3,), (2, 3)])
+def test_scatter_gather_finds_the_primaries_without_a_pass_over_all_slots(
+    gone: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    net = RouterNet(3, replicas=2)
+    node = net.nodes[1]
+    node.ring.view = net.view(1, gone=gone)
+    assert node.router.primary_nodes(node.store) == set(node.router.primaries(node.store))
+    node.ring.view = net.view(1)
+    # Without a list of slots, a pass over it would find no node.
+    monkeypatch.setattr(node.router, "primaries", lambda store: ())
+    net.nodes[2].store.put(net.key_of(2), b"x")
+    assert node.client().run("DBSIZE") == integer(1)
+
+
 def test_node_that_suspects_a_peer_returns_no_partial_key_listing() -> None:
     net = RouterNet(3, replicas=2)
     client = net.nodes[1].client()

@@ -43,6 +43,7 @@ SHARE: Final = "hypercache.share"
 """The container name of these commands."""
 
 _ALL: Final = 1 << 62
+_STEP_KEYS_COUNT: Final = 128
 _STAMP_DIGITS: Final = 39
 # A stamp has its clock above the 64-bit origin. The clock has its milliseconds above a 16-bit counter.
 _STAMP_MS_SHIFT: Final = 80
@@ -91,12 +92,15 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     owned, store = checked_slots(session, args[2], first, end), session.store
     pattern = Glob(args[5])
     found = ArrayBuilder()
+    keys: list[bytes] = []
     for slot in range(first, end):
         if (owned is None or owned[slot]) and store.count_in_slot(slot):
-            keys = store.keys_in_slot(slot, _ALL)
+            keys += store.keys_in_slot(slot, _ALL)
+        if len(keys) >= _STEP_KEYS_COUNT or slot == end - 1:
             if not pattern.matches_all:
                 keys = list(filter(pattern.matches, keys))
             found.add(keys if len(args) == 6 else keys_of_type(store, keys, args[6]))
+            keys = []
             yield None
     checked_slots(session, args[2], first, end)
     return found.reply()
