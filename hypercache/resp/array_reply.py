@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from hypercache.limits import OUTPUT_PIECE_BYTES
-from hypercache.resp.replies import Pieces, bulk
+from hypercache.resp.replies import Pieces, bulks
 
 
 class ArrayBuilder:
@@ -20,17 +20,13 @@ class ArrayBuilder:
 
     def add(self, strings: Iterable[bytes]) -> None:
         """Append strings."""
-        parts = list(map(bulk, strings))
-        self._count += len(parts)
-        self._add(b"".join(parts))
+        self.add_reply(bulks(list(strings)))
 
     def add_reply(self, reply: bytes) -> None:
         """Append all elements of an encoded array reply."""
         begin = reply.index(b"\r\n")
         self._count += int(reply[1:begin])
-        self._add(reply[begin + 2 :])
-
-    def _add(self, part: bytes) -> None:
+        part = reply[begin + 2 :]
         self._parts.append(part)
         self._size += len(part)
         if self._size > OUTPUT_PIECE_BYTES:

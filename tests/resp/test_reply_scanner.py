@@ -85,3 +85,9 @@ def test_trailing_bytes_are_refused() -> None:
 def test_a_map_with_attributes_counts_both() -> None:
     reply = b"|1\r\n+a\r\n+b\r\n%1\r\n+c\r\n:1\r\n"
     assert reply_end(reply, 0) == len(reply)
+
+
+@pytest.mark.parametrize("sizes", [(), (0,), (1, 1023, 1024, 5000, 0)])
+def test_array_of_bulk_strings_equals_its_encoded_elements(sizes: tuple[int, ...]) -> None:
+    values = [bytes(size) for size in sizes]
+    assert replies.bulks(values) == replies.array([replies.bulk(value) for value in values])
