@@ -11,7 +11,7 @@ import pytest
 from hypercache.core import COMPILED, dumps
 from hypercache.store.eviction import LeastFrequentlyUsed
 from hypercache.values.crc64 import crc64
-from hypercache.values.listpack import listpack
+from hypercache.values.listpack import listpack, read_listpack
 from hypercache.values.rdb import encode_string, is_valid_dump, restore, with_footer
 from tests.resp.commands.types.test_strings_against_redis import Pair
 
@@ -246,6 +246,12 @@ def test_legacy_encodings_are_restored(name: str) -> None:
     assert (dict(value) if name == "zipmap" else list(value)) == (
         {b"name": b"bob", b"a": b"1"} if name == "zipmap" else [b"a", b"12345"]
     )
+
+
+def test_listpack_encodes_strings_of_any_size() -> None:
+    """Some sizes put a percent sign into the entry's header or backlen, which are cached as a format."""
+    elements = [b"%" * size for size in (*range(300), 4095, 4096, 0x2525)]
+    assert read_listpack(listpack(elements)) == elements
 
 
 @pytest.mark.parametrize("backlen", [b"\x7f\xff", b"\0\xff\xff"])
