@@ -544,7 +544,7 @@ class Store:
 
     def contains(self, key: bytes) -> bool:
         """Return True if the key is live."""
-        return not self._expires_now(key) and self.table.get(key) is not None
+        return not self._expires_now(key) and self.table.deadline(key) is not None
 
     def touch(self, key: bytes) -> bool:
         """Count an access to the key. Returns False if it is not live."""

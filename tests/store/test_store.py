@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -95,6 +97,17 @@ def test_64_mib_value_is_stored_accounted_and_freed() -> None:
     assert store.used_bytes() - empty < 20_000
     store.delete(b"k")
     assert store.used_bytes() == empty
+
+
+def test_contains_does_not_copy_the_value() -> None:
+    store = make()
+    store.put(b"k", bytes(10_000))
+    tracemalloc.start()
+    try:
+        assert store.contains(b"k")
+        assert tracemalloc.get_traced_memory()[1] < 5000
+    finally:
+        tracemalloc.stop()
 
 
 def test_overwriting_a_key_does_not_grow_memory() -> None:
