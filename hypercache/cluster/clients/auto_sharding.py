@@ -93,7 +93,7 @@ class AutoSharding:
 
         That function's argument is called later: with None to run the request, or with an error text.
         """
-        if session.clustered or not self._may_matter(session, entry):
+        if session.clustered or not self._may_matter(session, entry) or (session.keyspace.alone and self._is_local(session.store)):
             return None
         demand = self._demand(session, entry, request)
         # The node of a forwarded command has decided already, unless it did not see the other stores.
