@@ -207,7 +207,7 @@ class Sentinel:
 
         Redisson makes WAIT confirm each lock on that many replicas. So a node that does not hold the store omits the primary.
         """
-        if self.cluster is None:
+        if self.cluster is None or session.keyspace.alone:
             return []
         holders = [each for each in self.cluster.holders(self.store_of(session.store.name)) if each.is_up]
         others = [each for each in holders if each.node_id != self.cluster.own_id]

@@ -476,7 +476,7 @@ class CommandTable:
             self.commands[entry.name] = entry
         # Commands by all-lower-case and all-upper-case name, for the hot path.
         self.by_spelling: dict[bytes, Command] = {}
-        # Cached COMMAND INFO and COMMAND DOCS replies, by encoder, command name and protocol version.
+        # Cached COMMAND INFO and COMMAND DOCS replies, by encoder, command name (empty for all) and protocol version.
         self.reply_cache: dict[tuple[Callable[[int, Command], bytes], str, int], bytes] = {}
         for name, entry in self.commands.items():
             self.by_spelling[name.encode()] = entry

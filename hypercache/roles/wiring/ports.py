@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import shlex
-from functools import partial
+from functools import cache, partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import maybeDeferred
@@ -58,6 +59,7 @@ class Ports:
             if section != "cluster"
         }
         self._open: dict[str, Any] = {}
+        self._host_of = cache(methodcaller("getHost"))  # INFO needs the addresses four times, and each takes a system call
         self._offer: Any = None  # listens for requests to release the default port for Redis Cluster clients
 
     def use_endpoint(self, section: str, endpoint: Any) -> None:
@@ -166,7 +168,7 @@ class Ports:
     def host_of(self, section: str) -> Any:
         """Return a port's listening address, or None if it is off."""
         port = self._open.get(section)
-        return port.getHost() if port is not None else None
+        return None if port is None else self._host_of(port)
 
     def port_of(self, section: str) -> int:
         """Return a port's number, or 0 if it is off or has no number."""

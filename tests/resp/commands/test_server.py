@@ -157,6 +157,15 @@ def test_info_counts_commands_errors_and_keys(client: EngineClient) -> None:
     assert set(info(client, "all")) >= set(stats) | set(calls)
 
 
+@pytest.mark.parametrize(
+    ("section", "field"),
+    [("commandstats", "cmdstat_get"), ("latencystats", "latency_percentiles_usec_get"), ("stats", "total_commands_processed")],
+)
+def test_info_section_includes_the_latest_compiled_commands(client: EngineClient, section: str, field: str) -> None:
+    client.run("get", "a")
+    assert info(client, section)[field] != "0"
+
+
 def test_config_resetstat_sets_the_counters_to_zero(client: EngineClient) -> None:
     for args in (("get", "none"), ("nosuch",), ("set", "a", 1), ("incr",)):
         client.run(*args)
@@ -214,6 +223,19 @@ def test_every_command_has_metadata_and_docs(client: EngineClient) -> None:
     for name, entry in table.commands.items():
         assert entry.summary, name
         assert {"readonly", "write"} - entry.flags, name
+
+
+@pytest.mark.parametrize("subcommand", ["info", "docs"])
+def test_reply_for_all_commands_is_encoded_once_for_each_protocol(client: EngineClient, subcommand: str) -> None:
+    table = client.server.table
+    for resp in (2, 3):
+        client.run("hello", resp)
+        before = set(table.reply_cache)
+        reply = client.run("command", subcommand)
+        (key,) = table.reply_cache.keys() - before
+        assert reply == client.run("command", subcommand, *table.commands)
+        table.reply_cache[key] = b"+cached\r\n"
+        assert client.run("command", subcommand) == b"+cached\r\n"
 
 
 def test_command_info_names_arity_and_keys_as_redis_does(client: EngineClient) -> None:

@@ -16,7 +16,7 @@ from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, command, help_command
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from hypercache.resp.session import Session
 
@@ -124,19 +124,30 @@ def command_count(session: Session, args: list[bytes]) -> bytes:
 def command_info_command(session: Session, args: list[bytes]) -> bytes:
     """Describe the named commands, or all."""
     table = session.server.table
-    names = args[2:] or [name.encode() for name in table.commands]
-    found = [table.named(name) for name in names]
+    if len(args) < 3:
+        return _cached_for_all(session, command_info, lambda entries: array([command_info(session.resp, each) for each in entries]))
+    found = [table.named(name) for name in args[2:]]
     infos = [nil(session.resp) if entry is None else _cached(session, entry, command_info) for entry in found]
     check_repeats(session, infos, len)
     return array(infos)
 
 
 def _cached(session: Session, entry: Command, describe: Callable[[int, Command], bytes]) -> bytes:
-    """Return a command's cached description. Cluster clients request all of them, which takes tens of milliseconds."""
+    """Return a command's cached description."""
     cache, key = session.server.table.reply_cache, (describe, entry.name, session.resp)
     if key not in cache:
         cache[key] = describe(session.resp, entry)
     return cache[key]
+
+
+def _cached_for_all(
+    session: Session, describe: Callable[[int, Command], bytes], encode: Callable[[Iterable[Command]], bytes]
+) -> bytes:
+    """Return the cached reply for all commands. Many clients request it on connect, and encoding takes tens of milliseconds."""
+    table, key = session.server.table, (describe, "", session.resp)
+    if key not in table.reply_cache:
+        table.reply_cache[key] = encode(table.commands.values())
+    return table.reply_cache[key]
 
 
 @_command(
@@ -152,12 +163,13 @@ def _cached(session: Session, entry: Command, describe: Callable[[int, Command],
 )
 def command_docs(session: Session, args: list[bytes]) -> bytes:
     """Reply with the documentation of the named commands, or of all."""
-    table = session.server.table
-    names = args[2:] or [name.encode() for name in table.commands]
-    found = [entry for name in names if (entry := table.named(name)) is not None]
+    table, resp = session.server.table, session.resp
+    if len(args) < 3:
+        return _cached_for_all(session, _docs, lambda entries: described(resp, {each.name: _docs(resp, each) for each in entries}))
+    found = [entry for name in args[2:] if (entry := table.named(name)) is not None]
     pairs = [(text(entry.name), _cached(session, entry, _docs)) for entry in found]
     check_repeats(session, pairs, lambda pair: len(pair[1]))
-    return mapping(session.resp, pairs)
+    return mapping(resp, pairs)
 
 
 @_command(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
@@ -162,6 +161,7 @@ def _modules(server: ServerContext) -> Mapping[str, str | int | float]:
 
 
 def _commandstats(server: ServerContext) -> Mapping[str, str | int | float]:
+    server.stats.settle()
     return {f"cmdstat_{entry.name}": _command_stats(entry) for entry in server.table.called()}
 
 
@@ -178,6 +178,7 @@ def _errorstats(server: ServerContext) -> Mapping[str, str | int | float]:
 def _latencystats(server: ServerContext) -> Mapping[str, str | int | float]:
     if not server.monitor.reports_latencies:
         return {}
+    server.stats.settle()
     called = [(entry.name, entry.durations) for entry in server.table.called() if any(entry.durations.counts)]
     return {
         f"latency_percentiles_usec_{name}": ",".join(
@@ -198,10 +199,10 @@ def _keyspace(session: Session) -> Mapping[str, str | int | float]:
     keyspace, router = session.keyspace, session.server.router
     for store in keyspace.all_stores():
         keys, expires = len(store), store.volatile
-        owned = router.owned(store) if router is not None and session.clustered and store.log is None else None
+        owned = router.owned(store) if keys and router is not None and session.clustered and store.log is None else None
         if owned is not None:
-            slots = list(compress(range(SLOTS), owned))
-            keys, expires = sum(map(store.count_in_slot, slots)), sum(map(store.volatile_in_slot, slots))
+            keys = store.count_among(owned)
+            expires = expires and sum(map(store.volatile_in_slot, compress(range(SLOTS), owned)))
         if keys:
             index = keyspace.index_of(store)
             counts = f"keys={keys},expires={expires},avg_ttl={store.average_ttl_ms()}"
@@ -230,32 +231,29 @@ _SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int |
 """In Redis' order. The node's wiring adds fields and sections (`ServerStats.sections`)."""
 
 
-def _section(server: ServerContext, name: str) -> Mapping[str, str | int | float]:
-    """Return a section including the fields that other components add."""
-    others = server.stats.sections.get(name)
-    return {**_SECTIONS[name](server), **({} if others is None else others())}
+def _section(session: Session, name: str) -> Mapping[str, str | int | float]:
+    """Return a section as a client sees it, including the fields that other components add."""
+    if name == "keyspace":
+        return _keyspace(session)
+    if name == "cluster" and is_standalone(session):
+        return {"cluster_enabled": 0}
+    own, others = _SECTIONS.get(name), session.server.stats.sections.get(name)
+    fields = {**({} if own is None else own(session.server)), **({} if others is None else others())}
+    if name == "server" and session.clustered:
+        fields["redis_mode"] = "cluster"
+    elif name == "replication":
+        fields |= role_fields(session)
+    return fields
 
 
 def info_text(session: Session, wanted: set[str]) -> str:
     """Return INFO's text. ``wanted`` has lower-case section names, or ``default``, ``all`` or ``everything`` as in Redis."""
-    server = session.server
-    server.stats.settle()
-    producers: dict[str, Callable[[], Mapping[str, str | int | float]]] = {
-        **{name: partial(_section, server, name) for name in _SECTIONS},
-        **{name: produce for name, produce in server.stats.sections.items() if name not in _SECTIONS},
-        # Last, as in Redis.
-        "keyspace": partial(_keyspace, session),
-    }
-    if session.clustered:
-        producers["server"] = lambda: {**_section(server, "server"), "redis_mode": "cluster"}
-    if "cluster" in producers and is_standalone(session):
-        producers["cluster"] = lambda: {"cluster_enabled": 0}
-    producers["replication"] = lambda: {**_section(server, "replication"), **role_fields(session)}
     everything = bool(wanted & _EVERYTHING)
     by_default = "default" in wanted
     parts = []
-    for name, produce in producers.items():
+    # The keyspace is last, as in Redis.
+    for name in {**_SECTIONS, **session.server.stats.sections, "keyspace": None}:
         if everything or name in wanted or (by_default and name not in _NOT_BY_DEFAULT):
-            fields = "".join([f"{field}:{value}\r\n" for field, value in produce().items()])
+            fields = "".join([f"{field}:{value}\r\n" for field, value in _section(session, name).items()])
             parts.append(f"# {'CPU' if name == 'cpu' else name.capitalize()}\r\n{fields}")
     return "\r\n".join(parts)
