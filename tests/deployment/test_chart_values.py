@@ -76,6 +76,12 @@ def test_the_schema_refuses_unknown_names_in_each_section_and_has_each_default()
         ("existingSecret: My Secret", "existingSecret"),
         ("resources: {limit: {memory: 2Gi}}", "limit"),
         ("resources: {limits: {memory: 512m}}", "memory"),
+        ("resources: {limits: {memory: 1Gi}}", "resources.limits.memory is 1Gi, below resources.requests.memory of 2Gi"),
+        ("resources: {limits: {memory: 2G}}", "lower the request or raise the limit"),
+        ("resources: {limits: {memory: 2000000000}}", "lower the request or raise the limit"),
+        ("resources: {limits: {cpu: 500m}}", "resources.limits.cpu is 500m"),
+        ("proxy: {replicas: 1, resources: {requests: {memory: 1.5Gi}}}", "proxy.resources.limits.memory is 1Gi"),
+        ("backup: {enabled: true, existingClaim: a, resources: {limits: {memory: 1e8}}}", "backup.resources.limits.memory"),
         ("storage: {size: 5GB}", "size"),
         ("storage: {size: 5}", "size"),
         ("persistence: {enabled: false}", "each node needs a volume"),
@@ -133,6 +139,23 @@ def test_values_that_the_chart_does_not_understand_are_refused(values, cause):
 )
 def test_other_spellings_give_the_same_objects(values, usual):
     assert objects(values) == objects(usual)
+
+
+@pytest.mark.ecosystem
+@pytest.mark.parametrize(
+    "values",
+    [
+        "resources: {limits: {memory: 2048Mi, cpu: 1000m}}",
+        "resources: {limits: {memory: 2147483648, cpu: 1}}",
+        "resources: {requests: {cpu: 0.7}, limits: {cpu: 700m}}",
+        "resources: {requests: null, limits: {memory: 1Gi}}",
+        "resources: {limits: {memory: null}}",
+        "resources: null",
+        "proxy: {resources: {limits: {memory: 512Mi}}}",
+    ],
+)
+def test_limits_that_kubernetes_accepts_are_rendered(values):
+    assert objects(values)
 
 
 @pytest.mark.ecosystem

@@ -40,6 +40,14 @@ It works on a copy, because a parent chart shares the values, and a second call 
   {{- $_ := set $values.proxy "replicas" 0 }}
 {{- end }}
 
+{{- include "hypercache.checkResources" (list "resources" $values.resources) }}
+{{- if $values.proxy.replicas }}
+  {{- include "hypercache.checkResources" (list "proxy.resources" $values.proxy.resources) }}
+{{- end }}
+{{- if $values.backup.enabled }}
+  {{- include "hypercache.checkResources" (list "backup.resources" $values.backup.resources) }}
+{{- end }}
+
 {{- $secrets := $values.imagePullSecrets | default list }}
 {{- $_ := set $values "image" ($values.image | default dict) }}
 {{- if kindIs "map" $values.image }}
@@ -68,6 +76,32 @@ It works on a copy, because a parent chart shares the values, and a second call 
   {{- $_ := set $map $name $value }}
 {{- end }}
 {{- $_ := unset (index . 3) $alias }}
+{{- end }}
+
+{{/* Fails if a limit is below its request, because Kubernetes would refuse the pods. Takes the path for errors and the resources. */}}
+{{- define "hypercache.checkResources" -}}
+{{- $path := index . 0 }}
+{{- $resources := index . 1 | default dict }}
+{{- range $name, $limit := $resources.limits }}
+  {{- $request := get ($resources.requests | default dict) $name }}
+  {{- if and $request (not (kindIs "invalid" $limit)) }}
+    {{- if lt (include "hypercache.quantity" $limit | float64) (include "hypercache.quantity" $request | float64) }}
+      {{- fail (printf "%s.limits.%s is %v, below %s.requests.%s of %v: lower the request or raise the limit" $path $name $limit $path $name $request) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The number that a quantity such as 2Gi or 500m stands for. */}}
+{{- define "hypercache.quantity" -}}
+{{- $units := dict "n" 1e-9 "u" 1e-6 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 }}
+{{- $factor := 1 }}
+{{- range list "Ki" "Mi" "Gi" "Ti" "Pi" "Ei" }}
+  {{- $factor = mul $factor 1024 }}
+  {{- $_ := set $units . $factor }}
+{{- end }}
+{{- $suffix := regexFind "[A-Za-z]+$" (toString .) }}
+{{- mulf (trimSuffix $suffix (toString .)) (get $units $suffix | default 1) }}
 {{- end }}
 
 {{/* The name of an image that is given in parts. */}}
