@@ -1,4 +1,4 @@
-"""The cost of blocked clients with 400 and 1,000 waiters, beside Valkey: CPU time of all server processes in µs."""
+"""The cost of blocked clients with 400 and 1,000 waiters, compared with Valkey: CPU time of all server processes in µs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 ROUNDS_COUNT: Final = 3
 _WAITERS: Final = (400, 1000)
 _EVENTS: Final = 200
-_PATIENCE_SECONDS: Final = 60.0
+_TIMEOUT_SECONDS: Final = 60.0
 _ROUTES: Final = ("single", "node", "proxy")
 
 
@@ -56,7 +56,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = ()) -> list[Measurement]
     """Measure on a single node, and on three nodes with the waiters at another node or a proxy. Valkey's are at its primary."""
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    figures = []
+    measurements = []
     for route in [each for each in _ROUTES[: 1 if quick and not only else None] if not only or each in only]:
         with _systems(route) as systems:
             for title, workload in _WORKLOADS.items():
@@ -64,9 +64,11 @@ def run(rounds: int, quick: bool, only: Sequence[str] = ()) -> list[Measurement]
                     runs = [{name: _measure(*each, workload, count) for name, each in systems.items()} for _ in range(rounds)]
                     for event in runs[0][OURS]:
                         values = {name: median(each[name][event] for each in runs) for name in systems}
-                        figures.append(Measurement(f"{route}: {title}: {event}", values, f"{count} waiters", against_best=True))
-                        click.echo(f"{figures[-1].what}, {count} waiters: {figures[-1]}", err=True)
-    return figures
+                        measurements.append(
+                            Measurement(f"{route}: {title}: {event}", values, f"{count} waiters", against_best=True)
+                        )
+                        click.echo(f"{measurements[-1].what}, {count} waiters: {measurements[-1]}", err=True)
+    return measurements
 
 
 @contextmanager
@@ -131,7 +133,7 @@ class _Clients:
 
     def __init__(self, server: Server, count: int) -> None:
         self._epoll = select.epoll()
-        self._sockets = [socket.create_connection(("127.0.0.1", server.port), _PATIENCE_SECONDS) for _ in range(count)]
+        self._sockets = [socket.create_connection(("127.0.0.1", server.port), _TIMEOUT_SECONDS) for _ in range(count)]
         self._numbers = {each.fileno(): number for number, each in enumerate(self._sockets)}
         for each in self._sockets:
             self._epoll.register(each, select.EPOLLIN)
@@ -142,7 +144,7 @@ class _Clients:
 
     def receive(self) -> int:
         """Wait for a short reply, and return the number of its connection."""
-        ready = self._epoll.poll(_PATIENCE_SECONDS, 1)
+        ready = self._epoll.poll(_TIMEOUT_SECONDS, 1)
         reply = self._sockets[self._numbers[ready[0][0]]].recv(1 << 16) if ready else b""
         if reply[:1] in (b"", b"-"):
             raise SystemExit(f"a blocked client got {reply or 'no reply'!r}")

@@ -1,4 +1,4 @@
-"""Every data command beside Valkey, on a small and a large value, on one node and on three with a log.
+"""Every data command compared with Valkey, on a small and a large value, on one node and on three with a log.
 
 The measure is the CPU time of all server processes per request, until the replicas are written. A lower ratio is better.
 """
@@ -85,7 +85,7 @@ class _System:
         self._client = setup.client(self._servers[0])
         self._access = load.Access(setup.tls)
         self._target = target
-        self._ask(LOAD_SCRIPTS, 1)
+        self._send(LOAD_SCRIPTS, 1)
 
     @contextmanager
     def under(self, name: str) -> Iterator[None]:
@@ -106,7 +106,7 @@ class _System:
     def create(self, workload: Workload) -> None:
         """Replace all keys with those of a workload."""
         for request, count in (("FLUSHALL", 1), *workload.creation()):
-            self._ask(request, count, workload.numbers, 10 if count % 10 == 0 else 1)
+            self._send(request, count, workload.numbers, 10 if count % 10 == 0 else 1)
         wait_until_idle(self._servers)
 
     def cost(self, workload: Workload, case: Case, depth: int, seconds: float) -> float:
@@ -129,7 +129,7 @@ class _System:
         )
         return result.cpu_seconds / result.requests * 1e6
 
-    def _ask(self, request: str, count: int, keys: int = 1, depth: int = 1) -> None:
+    def _send(self, request: str, count: int, keys: int = 1, depth: int = 1) -> None:
         server, access = self._servers[0], self._access
         load.ask(server, request, count, keys=keys, depth=depth, connections=1, access=access, settle_seconds=_SETTLE_SECONDS)
 

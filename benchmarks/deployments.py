@@ -105,19 +105,19 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seco
         f"Cells: ratio to the best peer ({' / '.join([*builds(), *installed_peers()])}), in µs of CPU time unless noted.",
         flush=True,
     )
-    figures = []
+    measurements = []
     for setup, scenarios in groupby(chosen, lambda each: each.setup):
         with running(setup) as systems:
             for scenario in scenarios:
                 try:
                     with entries_first(scenario, systems) as entered:
-                        for figure in runs.measure(scenario, entered):
-                            click.echo(f"{figure.what} {figure.at}: {figure}", err=True)
-                            figures.append(figure)
+                        for measurement in runs.measure(scenario, entered):
+                            click.echo(f"{measurement.what} {measurement.at}: {measurement}", err=True)
+                            measurements.append(measurement)
                 except load.LoadError as error:
                     # The other results are still worth having.
                     print(f"FAILED: {scenario.label}. {error}", flush=True)
-    return figures
+    return measurements
 
 
 @contextmanager

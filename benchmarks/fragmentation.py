@@ -1,4 +1,4 @@
-"""Resident memory after 90 % of the data was removed and larger values were written, beside Valkey with ``activedefrag``."""
+"""Resident memory after 90 % of the data was removed and larger values were written; the peer is Valkey with ``activedefrag``."""
 
 from __future__ import annotations
 
@@ -71,10 +71,10 @@ def run(rounds: int, quick: bool, only: Sequence[str] = ()) -> list[Measurement]
             with ExitStack() as stack:
                 scenario = SCENARIOS[name]
                 servers = _start_ours(stack, scenario) if system == OURS else _start_peer(stack, scenario, program)
-                figures = _measure(servers, scenario, _COUNT // (_QUICK if quick else 1))
-            click.echo(f"{system}, {name}: {figures}", err=True)
-            for column, figure in figures.items():
-                measured.setdefault((name, column), {}).setdefault(system, []).append(figure)
+                results = _measure(servers, scenario, _COUNT // (_QUICK if quick else 1))
+            click.echo(f"{system}, {name}: {results}", err=True)
+            for column, result in results.items():
+                measured.setdefault((name, column), {}).setdefault(system, []).append(result)
     return [
         Measurement(name, {system: median(each) for system, each in by_system.items()}, column, against_best=True)
         for (name, column), by_system in measured.items()

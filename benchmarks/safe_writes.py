@@ -58,11 +58,11 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), seconds: float | Non
     if unknown := [name for name in only if name not in CASES]:
         raise click.UsageError(f"There is no part {', '.join(unknown)}, but: {', '.join(CASES)}.")
     print(f"Cells: ratio to the first peer ({' / '.join([*builds(), *installed_peers()])}), in µs.", flush=True)
-    figures: list[Measurement] = []
+    measurements: list[Measurement] = []
     for case in [each for name, each in CASES.items() if name in only or not only]:
         with running(case.scenario.setup) as systems, entries_first(case.scenario, systems) as entered:
-            figures += _measure(case, entered, rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS))
-    return figures
+            measurements += _measure(case, entered, rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS))
+    return measurements
 
 
 def _measure(case: Case, systems: Systems, rounds: int, seconds: float) -> Iterator[Measurement]:

@@ -54,7 +54,7 @@ def checked_command(command: Command) -> Command:
     if (blocks := command.blocks) is not None:
         changes["blocks"] = _checked_blocks(blocks)
         if blocks.kind == ANY_CHANGE:
-            # An invalid timeout is an error even if the command need not wait. Clients learn from the flag that it may.
+            # An invalid timeout is an error even if the command need not wait. COMMAND INFO shows the flag.
             inspectors["blocks"] = partial(_inspect_blocking, blocks)
             changes["flags"] = command.flags | {"blocking"}
     if command.is_async and command.cluster_wide and "write" in command.flags:

@@ -1,4 +1,4 @@
-"""Large collections that a replica receives: both tables decode them alike, the compiled one without Python objects."""
+"""Large collections that a replica receives: both tables decode the same values, the compiled one without Python objects."""
 
 from __future__ import annotations
 

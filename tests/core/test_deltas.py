@@ -119,7 +119,7 @@ def in_python(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.mark.parametrize("kind", ["inline string", "growing string", "string object", "hyperloglog"])
 @pytest.mark.parametrize("is_tagged", [False, True])
-def test_both_engines_edit_a_large_string_alike_and_spare_its_snapshot(kind: str, is_tagged: bool) -> None:
+def test_both_engines_make_the_same_edits_to_a_large_string_and_keep_its_snapshot(kind: str, is_tagged: bool) -> None:
     rng = random.Random(is_tagged)
     clients = [PythonClient(), EngineClient()]
     stores = [client.session.store for client in clients]

@@ -27,7 +27,7 @@ def test_random_operations_match_python(seed: int, longest: int) -> None:
         stamps[key].append(stamp(clock))
         command = rng.choice([(), [b"SET", b"\r\n*1"], (b"APPEND", b"", bytes(rng.randrange(longest)))])
         choice, other = rng.random(), rng.choice([*stamps])
-        asked = other, rng.choice(stamps[other][-rng.choice((3, 40)) :]), rng.choice(stamps[other][-2:])
+        query = other, rng.choice(stamps[other][-rng.choice((3, 40)) :]), rng.choice(stamps[other][-2:])
         answers = []
         for log in logs:
             if choice < 0.7:
@@ -38,8 +38,8 @@ def test_random_operations_match_python(seed: int, longest: int) -> None:
                 log.note_snapshot(stamp(clock))
             elif choice > 0.997:
                 log.clear()
-            views = log.commands_since(*asked), log.deltas(*asked, merged=True), log.deltas(*asked, merged=False)
-            answers.append((len(log), log.leads_to(other, asked[2]), *views))
+            views = log.commands_since(*query), log.deltas(*query, merged=True), log.deltas(*query, merged=False)
+            answers.append((len(log), log.leads_to(other, query[2]), *views))
         assert answers[0] == answers[1]
 
 

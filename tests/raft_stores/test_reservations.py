@@ -123,15 +123,15 @@ def test_only_writes_to_reserved_keys_wait_for_the_release(command: str, waits: 
 
 def test_a_write_that_waits_for_a_reservation_is_admitted_by_the_time_of_its_arrival(monkeypatch: pytest.MonkeyPatch) -> None:
     node, reservation = reserved([b"n"])
-    arrived_at, asked, propose = node.clock.seconds(), [], node.log.propose
+    arrived_at, decided_at, propose = node.clock.seconds(), [], node.log.propose
     assert is_delayed(node, "SET", "n", "1")
     run_for(node, 1.0)
-    monkeypatch.setattr(node.gateway, "_decide", asked.append)
+    monkeypatch.setattr(node.gateway, "_decide", decided_at.append)
     monkeypatch.setattr(node.log, "propose", lambda data, admit: admit() or propose(data))
     reservation.release()
     node.turn()
     assert node.client.raw(b"") == OK
-    assert asked[-1] == arrived_at
+    assert decided_at[-1] == arrived_at
 
 
 def test_a_reservation_of_very_many_keys_covers_the_store_in_a_small_entry() -> None:

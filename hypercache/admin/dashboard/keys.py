@@ -41,7 +41,6 @@ class KeyQueries:
             if isinstance(kind, CommandError) or kind == b"none":
                 described.append(None)
                 continue
-            # Unlike MEMORY USAGE, this does not visit the elements.
             size = None if local is None else local.memory_of(key)
             described.append({"type": kind.decode(), "ttl_ms": ttl if isinstance(ttl, int) else None, "bytes": size})
         return described

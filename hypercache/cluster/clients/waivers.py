@@ -1,9 +1,9 @@
 """Lets a member confirm subscriptions without a barrier while no other member publishes.
 
 A member whose subscriptions change often requests a waiver from each other member. One that has granted it sends the requester
-every message, whether or not it knows of a subscriber there. So the requester may report its changes late, and misses nothing.
+every message, even without a reported subscriber. So the requester may report its changes late, and misses nothing.
 
-The grantor's subscriber counts are stale meanwhile. Before it runs a command that may need them, it revokes its waivers and waits
+A waiver makes the grantor's subscriber counts stale. Before it runs a command that may need them, it revokes its waivers and waits
 for the ends, which follow the delayed changes on their links::
 
     requester                       grantor

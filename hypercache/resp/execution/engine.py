@@ -247,7 +247,7 @@ class Engine(Executor):
         return closes_connection(self._session, reply)
 
     def hold_until_confirmed(self) -> None:
-        """Hold the client's output until the other members know of the subscriptions that the compiled engine has changed."""
+        """Hold the client's output until the other members have the subscription changes that the compiled engine has made."""
         confirmed(self._session, b"")
 
     def wake(self) -> None:

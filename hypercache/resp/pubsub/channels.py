@@ -59,7 +59,7 @@ class Channels:
         self.key_event_names: set[Name] = set()
         self._counts = [0, 0, 0]  # number of subscribed names per kind
         self.remote: RemoteChannels = NoRemoteChannels()
-        self.may_have_remote_subscribers = True  # `remote` clears it while it knows of none
+        self.may_have_remote_subscribers = True  # `remote` clears it while none are reported
         self.has_stale_counts = False  # whether commands that count subscribers must wait for `remote.refresh_counts`
         # The number of messages sent to other nodes that must stay in order, and whether some may not have arrived yet.
         self.sent_count = 0

@@ -146,7 +146,7 @@ def test_command_that_changes_nothing_publishes_nothing() -> None:
 
 @pytest.mark.parametrize("forms", FORMS)
 @pytest.mark.parametrize("seed", seeds(4, 60))
-def test_both_engines_apply_a_default_ttl_alike(seed: int, forms: str) -> None:
+def test_both_engines_apply_the_same_default_ttl(seed: int, forms: str) -> None:
     compare(seed, forms, lambda client: setattr(client.session.store, "ttl_ms", (700, 60_000)[seed % 2]))
 
 
@@ -241,7 +241,7 @@ def test_connection_commands_need_no_python_engine_on_any_store() -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(3, 30))
-def test_both_engines_subscribe_alike(seed: int) -> None:
+def test_both_engines_give_the_same_subscription_replies(seed: int) -> None:
     rng, clients = random.Random(seed), (PythonClient(), EngineClient())
     commands = [
         f"{kind}{verb} {names}" for kind in ("", "p") for verb in ("subscribe", "unsubscribe") for names in SUBSCRIBED_NAMES
