@@ -58,6 +58,7 @@ DIFFERENCES = {
     "hrandfield": "with a negative count returns at most 2^24 fields; SRANDMEMBER and ZRANDMEMBER have the same limit",
     "hsetex": "also has Valkey's NX and XX, which concern the key",
     "latency|latest": "reports command and expiry events",
+    "memory|usage": "is an [estimate](../internals/memory.md#memory-usage), and SAMPLES has no effect",
     "migrate": "finds its keys on any node, and resends a key that changes during the transfer",
     "module|list": "has the modules that [plug-ins](../guide/plugins.md) declare, and MODULE LOAD is refused. "
     "[`BF.*`, `CF.*`](../guide/filters.md), [`JSON.*`](../guide/json.md) and [`FT.*`](../guide/search.md) are bundled",
