@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -48,6 +49,24 @@ class Factory:
 
 
 factory = Factory()
+"""
+
+BLOCKING_COMMAND = """
+from hypercache.resp.replies import bulk, nil
+from hypercache.resp.table import command
+
+try:
+    from hypercache.resp.blocking import until_changed
+
+    blocking = {"blocks": until_changed(timeout=2)}
+except ImportError:
+    blocking = {}
+
+
+@command("plug.get", arity=3, flags="readonly", keys=(1, 1, 1), group="plug", summary="Waits for a string.", **blocking)
+def get(session, arguments):
+    value = session.store.get(arguments[1])
+    return nil(session.resp) if value is None else bulk(value)
 """
 
 
@@ -229,6 +248,30 @@ def test_an_older_replica_applies_the_deltas_and_streams_of_the_compiled_sender(
         for key in keys:
             assert until(lambda key=key: client("LRANGE", key, 2999, -1)) == [b"2999", *(b"last%d" % n for n in range(1, 6))]
             assert client("XLEN", f"{key}:stream") == 6
+
+
+@pytest.mark.parametrize("release", [SECOND_RELEASE, FOURTH_RELEASE])
+def test_a_blocked_plugin_command_is_retried_while_an_older_node_is_the_primary(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str
+) -> None:
+    extract(release, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    plugins = tmp_path / "site" / "hypercache" / "plugins"
+    plugins.mkdir(parents=True)
+    (plugins / "blocking_get.py").write_text(BLOCKING_COMMAND)
+    old = start("old", environment={"PYTHONPATH": os.pathsep.join((str(tmp_path / "release"), str(tmp_path / "site")))})
+    new = start("new", join=[old], environment={"PYTHONPATH": str(tmp_path / "site")})
+    until(lambda: in_sync(new, 2) and in_sync(old, 2))
+    with ExitStack() as stack:
+        # The older node is the primary of some or all of these keys.
+        clients = {f"key{number}": stack.enter_context(new.client()) for number in range(16)}
+        writer = stack.enter_context(new.client())
+        for key, client in clients.items():
+            client.send("PLUG.GET", key, 30)
+        until(lambda: b"blocked_clients:16\r\n" in writer("INFO", "clients"))
+        for key in clients:
+            writer("SET", key, key)
+        assert [client.read() for client in clients.values()] == [key.encode() for key in clients]
 
 
 def test_msetex_is_split_by_nodes_and_proxies_without_unsharding_the_store(start: Callable[..., Node]) -> None:

@@ -171,6 +171,10 @@ class RemoteSubscriptions:
                     self._on_notified(store.name, key, kind, kind)
                 elif status == _MORE or (status == ZERO and kind == ANY_CHANGE):
                     self._on_ready(store, key, kind)
+        elif kind == ANY_CHANGE and reply.startswith(b"-ERR unknown command"):
+            # The primary's release lacks `_ENQUEUE`, so each renewal retries the clients.
+            for key in keys:
+                self._on_ready(store, key, kind)
         else:
             # The next sweep subscribes again.
             for key in keys:
