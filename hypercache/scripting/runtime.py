@@ -122,12 +122,14 @@ class Runtime:
         self._collect = sandbox[b"collect"]
         self._collect()
         self._baseline_bytes = self._used()
+        self._collected_bytes = 0  # the usage after the last collection by `used_bytes`; 0 if a script was released since
 
     @property
     def used_bytes(self) -> int:
-        """Memory used by scripts. If usage is small, garbage is collected first."""
-        if self._used() < _QUICKLY_COLLECTED_BYTES:
+        """Memory used by scripts. If usage is small and has changed since the last call, garbage is collected first."""
+        if self._used() != self._collected_bytes and self._used() < _QUICKLY_COLLECTED_BYTES:
             self._lua.gccollect()
+            self._collected_bytes = self._used()
         used: int = self._used() - self._baseline_bytes
         return used
 
@@ -147,6 +149,7 @@ class Runtime:
 
     def forget(self, known: Any) -> None:
         """Release a script's handle in the compiled core."""
+        self._collected_bytes = 0
         if known is not None:
             self._release(known.place)
 

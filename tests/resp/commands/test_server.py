@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import hiredis
 import pytest
@@ -164,6 +165,20 @@ def test_info_counts_commands_errors_and_keys(client: EngineClient) -> None:
 def test_info_section_includes_the_latest_compiled_commands(client: EngineClient, section: str, field: str) -> None:
     client.run("get", "a")
     assert info(client, section)[field] != "0"
+
+
+def test_info_collects_lua_garbage_only_after_the_usage_has_changed(client: EngineClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    script = "return #string.rep('x', ARGV[1])"
+    client.run("eval", script, 0, 1)
+    runtime = client.server.scripting.scripts._runtime
+    lua = Mock(wraps=runtime._lua)
+    monkeypatch.setattr(runtime, "_lua", lua)
+    used = info(client)["used_memory_lua"]
+    assert info(client)["used_memory_lua"] == used
+    assert lua.gccollect.call_count == 1
+    client.run("eval", script, 0, 20_000)
+    info(client)
+    assert lua.gccollect.call_count == 2
 
 
 def test_config_resetstat_sets_the_counters_to_zero(client: EngineClient) -> None:

@@ -78,6 +78,7 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
     peak = server.keyspace.peak_bytes
     limit = server.keyspace.maxmemory
     libraries = [] if server.cluster.libraries is None else server.cluster.libraries.all().values()
+    scripts_bytes, functions_bytes = server.scripting.scripts.used_bytes, server.scripting.functions.used_bytes
     tags = [store.tag_stats() for store in server.keyspace.all_stores()]
     return {
         "used_memory": used,
@@ -86,11 +87,11 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "used_memory_peak_human": human(peak),
         "used_memory_peak_perc": f"{100 * used / max(1, peak):.2f}%",
         "used_memory_dataset": used,
-        "used_memory_lua": server.scripting.scripts.used_bytes,
-        "used_memory_lua_human": human(server.scripting.scripts.used_bytes),
-        "used_memory_vm_eval": server.scripting.scripts.used_bytes,
-        "used_memory_vm_functions": server.scripting.functions.used_bytes,
-        "used_memory_vm_total": server.scripting.scripts.used_bytes + server.scripting.functions.used_bytes,
+        "used_memory_lua": scripts_bytes,
+        "used_memory_lua_human": human(scripts_bytes),
+        "used_memory_vm_eval": scripts_bytes,
+        "used_memory_vm_functions": functions_bytes,
+        "used_memory_vm_total": scripts_bytes + functions_bytes,
         "number_of_cached_scripts": len(server.scripting.scripts),
         "number_of_functions": sum(len(library.functions) for library in libraries),
         "number_of_libraries": len(libraries),
