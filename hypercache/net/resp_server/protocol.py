@@ -510,7 +510,11 @@ class ClientFactory(Factory):
 
     def buffers(self) -> list[tuple[int, int]]:
         """Return each client's input and output buffer sizes, in bytes."""
-        return [client.buffers for client in self.clients.values()]
+        # INFO calls this twice. Most clients have empty buffers, and testing for that here saves a call and a tuple for each.
+        return [
+            client.buffers if client._engine.buffered_bytes or client._backlog or client._replies.waiting_bytes else (0, 0)
+            for client in self.clients.values()
+        ]
 
     def sample_rates(self) -> None:
         """Sample the command and byte counters for the instantaneous rates."""

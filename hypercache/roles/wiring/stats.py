@@ -6,6 +6,7 @@ import os
 import platform
 import resource
 import sys
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.traffic import Traffic
@@ -200,8 +201,8 @@ def membership_info(identity: Identity, cluster_port: ClusterPort) -> Mapping[st
 
 def client_info(clients: ClientFactory) -> Mapping[str, str | int | float]:
     """Return the buffer, pub/sub and WATCH fields of INFO's clients section."""
-    buffers = clients.buffers()
-    sessions = [client.session for client in clients.clients.values()]
+    buffers = set(clients.buffers())
+    sessions = [session for client in clients.clients.values() if (session := client.session).channels or session.watched]
     return {
         "client_recent_max_input_buffer": max((read for read, _ in buffers), default=0),
         "client_recent_max_output_buffer": max((waiting for _, waiting in buffers), default=0),
@@ -243,7 +244,7 @@ class ProcessStats:
         """Return the process fields of INFO's memory section. The fragmentation ratio is RSS / (baseline + data)."""
         stats: dict[str, str | int | float] = {
             "total_system_memory": system_memory(),
-            "mem_clients_normal": sum(read + waiting for read, waiting in self._clients.buffers()),
+            "mem_clients_normal": sum(chain.from_iterable(self._clients.buffers())),
         }
         resident = resident_bytes()
         if resident:

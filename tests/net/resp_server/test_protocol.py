@@ -17,6 +17,7 @@ from twisted.internet.testing import StringTransport
 from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.output_buffer import _unsent_bytes
 from hypercache.net.resp_server.protocol import ClientFactory
+from hypercache.roles.wiring.stats import ProcessStats, client_info
 from tests.net.client_port import FULL, bulk, client_factory, request
 from tests.net.sockets import Remote, Sockets, plain_and_tls, turns, until, write_certificate
 
@@ -86,6 +87,28 @@ def test_a_pipeline_is_answered_in_one_write() -> None:
     client.dataReceived(request(b"PING") * 500)
     assert wire.value() == b"+PONG\r\n" * 500
     assert len(wire.writes) == 1
+
+
+def test_info_reports_the_buffers_subscriptions_and_watched_keys_among_idle_clients() -> None:
+    factory = client_factory(Clock())
+    _, (sender, _), (reader, wire), (subscriber, _), (watcher, _) = (connected(factory) for _ in range(5))
+    store_of(factory).put(b"k", bytes(100))
+    sender.dataReceived(b"*2\r\n$3\r\nGE")
+    wire.full = True
+    for _ in range(2):
+        reader.dataReceived(request(b"GET", b"k"))
+    subscriber.dataReceived(request(b"SUBSCRIBE", b"news"))
+    watcher.dataReceived(request(b"WATCH", b"a", b"b"))
+    read, waiting = sender.buffers[0], reader.buffers[1]
+    assert min(read, waiting) > 0
+    assert client_info(factory) == {
+        "client_recent_max_input_buffer": read,
+        "client_recent_max_output_buffer": waiting,
+        "pubsub_clients": 1,
+        "watching_clients": 1,
+        "total_watched_keys": 2,
+    }
+    assert ProcessStats(factory.server.keyspace, factory).memory()["mem_clients_normal"] == read + waiting
 
 
 def test_command_sent_byte_by_byte_runs_when_complete() -> None:

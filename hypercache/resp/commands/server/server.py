@@ -33,7 +33,7 @@ _command = partial(command, group=_GROUP)
     syntax="[section...]",
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
     direct="quiet",
-    complexity="O(S + C) for S stores, and C commands in the statistics sections",
+    complexity="O(S + N + C) for S stores, N clients, and C commands in the statistics sections",
 )
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with the default or the named INFO sections."""
