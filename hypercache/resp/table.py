@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Hashable, Iterable, Mapping, Sequence
 from copy import copy
 from enum import IntEnum
-from functools import wraps
+from functools import partial, wraps
 from inspect import isgeneratorfunction
 from types import ModuleType
 from typing import Any, Final, Literal
@@ -356,50 +356,25 @@ def command(
     timeout: float = 0.0,
 ) -> Callable[[CommandFunction | AsyncFunction], Command]:
     """Declare the decorated function as a command. `Command` documents the parameters."""
-    if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
+    # Each parameter is the field of `Command` with the same name.
+    return partial(_declare, dict(locals()))
+
+
+def _declare(given: Mapping[str, Any], function: Any) -> Command:
+    """Return the command for a function and the arguments of `command`."""
+    flags, wants = frozenset(given["flags"].split()), given["wants"]
+    if wants is None and given["group"] in _TYPED_GROUPS and "write" in flags:
         wants = _wants_types
-
-    def declare(function: Any) -> Command:
-        return Command(
-            name,
-            function if wants is None else _gated(function, wants),
-            arity,
-            frozenset(flags.split()),
-            keys,
-            group,
-            since,
-            summary,
-            {sub.name.rpartition("|")[2].encode(): sub for sub in subcommands},
-            access=access,
-            find_keys=find_keys,
-            needs=needs,
-            options={option.upper(): need for option, need in (options or {}).items()},
-            joiner=joiner,
-            blocks=blocks,
-            answers_later=answers_later,
-            runs_script=runs_script,
-            steps=steps,
-            shares=shares,
-            flushes=flushes,
-            cluster_wide=cluster_wide,
-            wants=wants,
-            belongs=belongs,
-            channels=channels,
-            find_access=find_access,
-            reaches=reaches,
-            between_nodes=between_nodes,
-            syntax=syntax,
-            complexity=complexity,
-            is_indivisible=is_indivisible,
-            tips=tips,
-            key_specs=key_specs,
-            direct=direct,
-            databases=databases,
-            traits=frozenset(traits),
-            timeout=timeout or (0.0 if steps else default_timeout(function)),
-        )
-
-    return declare
+    converted = {
+        "function": function if wants is None else _gated(function, wants),
+        "flags": flags,
+        "subcommands": {sub.name.rpartition("|")[2].encode(): sub for sub in given["subcommands"]},
+        "options": {option.upper(): need for option, need in (given["options"] or {}).items()},
+        "wants": wants,
+        "traits": frozenset(given["traits"]),
+        "timeout": given["timeout"] or (0.0 if given["steps"] else default_timeout(function)),
+    }
+    return Command(**{**given, **converted})
 
 
 def default_timeout(function: object) -> float:
