@@ -20,6 +20,7 @@ from hypercache.limits import (
 from hypercache.replication.quorum.guard import bounded
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.resp.placement import (
     CROSS_SLOT,
     cross_slot_error,
@@ -624,6 +625,10 @@ class Router:
         if session.closing and session.keyspace.is_replaced(session.store):
             # The client may have selected the store by a number, and its connection was too late to follow the mapping.
             refuse(tasks, "ERR the client has disconnected")
+            return
+        if tasks and isinstance(log := session.store.log, RefusingLog):
+            # The store was dropped, so no node will run them.
+            refuse(tasks, log.refuses(tasks[0].entry, tasks[0].request))
             return
         blocking = [task for task in tasks if task.entry.blocks is not None]
         if blocking and (session.closing or session.is_disconnected()):

@@ -69,6 +69,10 @@ class Awaited(Protocol):
         """Signal that a key has changed."""
         ...
 
+    def recheck(self, *stores: Any) -> None:
+        """Signal that any key of some stores may have changed."""
+        ...
+
     @property
     def awaited_keys(self) -> Collection[tuple[Any, bytes]]:
         """The keys that clients are blocked on, each with its store."""
@@ -835,6 +839,8 @@ class Store:
         self.invalidated = None
         self._tombstones.clear()
         self._invalidate_marks()
+        if self.awaited is not None:
+            self.awaited.recheck(self)
 
     def exchange(self, other: Store) -> None:
         """Swap the content of two stores. Each keeps its name and limits. No other node may hold their data.

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from hypercache.resp.execution import blocking
 from hypercache.resp.execution.remote_blocking import RemoteSubscriptions
 from hypercache.resp.table import ANY_CHANGE
-from tests.blocking.routes import Route, served
+from tests.blocking.routes import SETTLE_SECONDS, Route, served
 from tests.resp.exchange import EngineClient
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def test_no_wake_up_is_lost(monkeypatch: pytest.MonkeyPatch, kind: str, title: s
     route, queue, rng = Route(f"{kind} proxy"), QUEUES[title], random.Random(kind + title)
     cluster, nodes = route.cluster, (1, 2, 3, route.via)
     if title != "list":
-        # Their renewals retry nobody, but they cross notifications.
+        # Their renewals retry no waiter, but they cross notifications.
         monkeypatch.setattr(blocking, "BLOCKED_SLICE_SECONDS", 0.03)
     for key in ("@a", "@b") if title == "stream" else ():
         route.ask(f"XGROUP CREATE {key} g $ MKSTREAM")
@@ -86,6 +86,58 @@ def test_no_wake_up_is_lost(monkeypatch: pytest.MonkeyPatch, kind: str, title: s
     for node in nodes:
         waiting_queues = cluster.world.machines[node].node.server.waiting
         assert (waiting_queues.blocked, waiting_queues.timed, waiting_queues.has_claims) == (0, 0, False)
+
+
+@pytest.mark.usefixtures("no_sweeps")
+@pytest.mark.parametrize("name", ["unsharded node", "sharded node"])
+def test_a_reader_of_a_lagging_replica_is_served_when_the_write_arrives(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    route = Route(name)
+    clients = [route.connect() for _ in range(3)]
+    for client, line in zip(clients, ("XREAD BLOCK 0 STREAMS @s $", "PLUG.EXISTS 0 @k", "XREAD BLOCK 0 STREAMS @s $"), strict=True):
+        assert client is clients[2] or client.ask("READONLY") == b"OK"
+        client.send(*route.words(line))
+    route.cluster.run(SETTLE_SECONDS)
+    replicator = route.cluster.node(route.primary).sharding.replication.replicator
+    with monkeypatch.context() as lag:
+        for peer in replicator.peers.values():
+            lag.setattr(peer.feed.window, "max_count", 0)
+        route.writer.send_all(route.words("XADD @s * f v"), route.words("SET @k v"))
+        route.cluster.run(0.2)
+    assert served(clients) == [2]
+    replicator.poke()
+    route.cluster.run(0.5)
+    assert served(clients) == [0, 1, 2]
+    assert route.cluster.node(route.via).keyspace.by_index(0).table.changed_keys is None
+
+
+def test_dropping_a_store_ends_every_wait(any_route: str) -> None:
+    route = Route(any_route)
+    if route.store is None:
+        route.store = "jobs"
+        assert route.ask(f"HYPERCACHE.STORE CREATE jobs SHARDING {'on' if route.kind == 'sharded' else 'off'}") == b"OK"
+        route.cluster.run(0.5)
+        route.writer = route.connect()
+    route.ask("XGROUP CREATE @s g $ MKSTREAM")
+    clients = route.block(
+        "BLPOP @l 0", "XREAD BLOCK 0 STREAMS @x $", "XREADGROUP GROUP g c BLOCK 0 STREAMS @s >", "PLUG.TAKE @k 1 0"
+    )
+    assert route.cluster.ask(1, "HYPERCACHE.STORE", "DROP", route.store) == b"OK"
+    route.cluster.run(0.5)
+    refusal = f"ERR no such store '{route.store}': it was dropped"
+    assert [list(map(str, client.replies)) for client in clients] == [[refusal]] * 4
+
+
+@pytest.mark.parametrize("line", ["GET @k", "BLPOP @k 0"])
+def test_a_forwarded_command_that_crosses_the_drop_of_its_store_is_not_retried(line: str) -> None:
+    route = Route("sharded node")
+    assert route.ask("HYPERCACHE.STORE CREATE jobs SHARDING on") == b"OK"
+    route.cluster.run(0.5)
+    client = route.cluster.client(route.via, "jobs")
+    route.cluster.slow_down(0.1, [route.primary], [route.via])
+    client.send(*route.words(line))
+    route.writer.send("HYPERCACHE.STORE", "DROP", "jobs")
+    route.cluster.run(0.5)
+    assert list(map(str, client.replies)) == ["ERR no such store 'jobs': it was dropped"]
 
 
 def test_a_second_notification_of_a_change_counts_during_the_turn_of_the_first() -> None:

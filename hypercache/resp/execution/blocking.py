@@ -6,7 +6,7 @@ value of the awaited type. Waiters that compete for the same data are tried in F
 a remote key, this node requests one notification from the owner for all of its waiters
 (`hypercache.resp.execution.remote_blocking`).
 
-Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
+Serving a blocked client can take a round trip to another node or to the Raft log. Until then, commands that would remove the data
 are deferred (`WaitQueues.run_after_waiters`), so that a push followed by a pop does not overtake the client. On an unsharded
 store so are reads, scripts and transactions, and the clients of all nodes are served in the order in which they blocked.
 
@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.resp.execution.remote_blocking import (
     FILL,
     NON_CONSUMING_TYPE,
@@ -162,9 +163,9 @@ class WaitQueues:
             queue = self._add(store_key, client, ranks.get(store_key[1], 0))
             is_first = len(queue.clients[client.kind]) == 1
             if is_first:
-                # Nobody has followed the key for it.
+                # Changes of the key were not tracked for this type until now.
                 self._note_change(queue)
-            # Data may have arrived since the first attempt. A remote key's primary reports a type whenever it is asked, but a
+            # Data may have arrived since the first attempt. A remote key's primary reports a type on every request, but a
             # change only once, and a stream only to a new subscription.
             is_local = self._is_local(store_key)
             is_unreported = is_local or client.kind == ANY_CHANGE or (client.kind == NON_CONSUMING_TYPE and not is_first)
@@ -244,7 +245,7 @@ class WaitQueues:
         queue.add(waiter, rank)
         if waiter.awaits_deletion:
             self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
-        if waiter.kind == ANY_CHANGE:
+        if waiter.watches_table:
             self._watch_key(store, key, partial(self._written, store_key))
         if self._sweep is None:
             self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)
@@ -263,7 +264,7 @@ class WaitQueues:
             self._resume_soon(store_key)
             if waiter.kind not in queue.clients:
                 self._subscriptions.forget(*store_key, waiter.kind)
-            if waiter.kind == ANY_CHANGE and ANY_CHANGE not in queue.kinds:
+            if waiter.watches_table and not queue.replica_lanes and ANY_CHANGE not in queue.kinds:
                 self._watch_key(*store_key, None)
             if not queue:
                 del self._queues[store_key]
@@ -395,6 +396,9 @@ class WaitQueues:
         """Handle a change of this node's copy of a key. The table may be in the middle of it, and must not be read."""
         queue = self._queues[store_key]
         queue.has_changed = True
+        for lane in queue.replica_lanes:
+            # The primary's notification may have arrived before the data.
+            queue.wake(lane)
         self._note_change(queue)
         self._schedule(store_key)
 
@@ -407,7 +411,7 @@ class WaitQueues:
             self._serve_call = self._clock.callLater(0, self.serve)
 
     def recheck(self, *stores: StoreLike) -> None:
-        """Recheck all awaited keys of stores whose content was replaced."""
+        """Recheck all awaited keys of stores that were dropped, or whose content was replaced."""
         for store, key in list(self._queues):
             if store in stores:
                 self.changed(store, key)
@@ -454,6 +458,9 @@ class WaitQueues:
         if queue is None:
             return False
         store, is_local = store_key[0], self._is_local(store_key)
+        if isinstance(store.log, RefusingLog):
+            self._end_stranded(store, queue)
+            return False
         found = kind_of(*store_key) if is_local and (queue.has_changed or queue.has_due_lanes) else ""
         if is_local and queue.has_changed:
             queue.has_changed = False
@@ -470,17 +477,17 @@ class WaitQueues:
         elif not is_local and isinstance(first, RemoteWaiter):
             # The change still counts if this node serves the key again.
             queue.has_changed = True
-            queue.rest(lane)
+            queue.make_idle(lane)
         elif is_local and not self._may_serve(store_key, lane, found):
             lane.streak = 0
-            queue.rest(lane)
+            queue.make_idle(lane)
         elif is_local and self._is_reserved(store, queue, first, found):
             return False
         elif isinstance(first, RemoteWaiter):
-            queue.rest(lane)
+            queue.make_idle(lane)
             return self._notify(first, store_key, found)
         else:
-            queue.rest(lane)
+            queue.make_idle(lane)
             self._try_lane(store_key, queue, lane, runs_now=runs_now)
         return True
 
@@ -559,7 +566,7 @@ class WaitQueues:
         client.tried(reply)
 
     def _end_attempt(self, client: BlockedClient, *, is_served: bool) -> None:
-        """Let the lanes go on that have been waiting for the outcome of a client's attempt."""
+        """Resume the lanes that wait for the outcome of a client's attempt."""
         for store_key in client.store_keys:
             queue = self._queues.get(store_key)
             if queue is None or client not in queue or client not in (lane := queue.lane_of(client)).serving:
@@ -604,9 +611,12 @@ class WaitQueues:
                 self._subscriptions.subscribe(*store_key, kind, again=again)
 
     def _end_stranded(self, store: StoreLike, queue: WaitQueue) -> None:
-        """End the wait of clients whose store has no primary that this node can reach, so that they try another node."""
+        """End the wait of clients whose store was dropped, or has no primary that this node can reach."""
         router = self._server.router
-        if router is not None and router.is_unsharded(store) and not router.primaries(store)[0]:
+        if isinstance(log := store.log, RefusingLog):
+            for client in queue.all_clients():
+                client.end(error(log.refuses(client.entry, client.request)))
+        elif router is not None and router.is_unsharded(store) and not router.primaries(store)[0]:
             for client in queue.all_clients():
                 if router.lacks_primary(client.session):
                     client.end(error(NO_PRIMARY))

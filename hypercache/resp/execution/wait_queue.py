@@ -11,6 +11,8 @@ A queue consists of *lanes*. The waiters of a lane compete for the same data: if
 | a plug-in's command | one per group that it declares | arrival |
 | the clients of another node | one per node and awaited type, with a single entry | |
 
+Clients that have sent READONLY have separate lanes for their reads.
+
 A lane is *due* from a change of the key until one of its waiters gets nothing, and *idle* otherwise. Due lanes take turns in the
 order in which their first waiters blocked.
 """
@@ -70,16 +72,29 @@ class WaitQueue:
         clients: the local clients by awaited type, in the order of arrival.
         watchers: the other nodes by link and awaited type.
         attempts: the number of attempts in flight by awaited type, without zeros.
+        replica_lanes: the lanes whose waiters may read this node's replica.
         has_changed: whether this node's copy of the key has changed since the lanes were last woken for it.
         changed_at: the node's count of changes at the last one that waiters may have missed.
     """
 
-    __slots__ = ("_due", "_entries", "_idle", "_lanes", "attempts", "changed_at", "clients", "has_changed", "watchers")
+    __slots__ = (
+        "_due",
+        "_entries",
+        "_idle",
+        "_lanes",
+        "attempts",
+        "changed_at",
+        "clients",
+        "has_changed",
+        "replica_lanes",
+        "watchers",
+    )
 
     def __init__(self) -> None:
         self.clients: dict[str, OrderedDict[BlockedClient, None]] = {}
         self.watchers: dict[tuple[object, str], RemoteWaiter] = {}
         self.attempts: dict[str, int] = {}
+        self.replica_lanes: dict[Lane, None] = {}
         self.has_changed = False
         self.changed_at = 0
         self._entries: dict[Waiter, tuple[Lane, _Entry]] = {}
@@ -120,6 +135,8 @@ class WaitQueue:
         if lane is None:
             lane = self._lanes[waiter.lane] = Lane(waiter.lane, waiter)
             self._idle[lane] = None
+            if waiter.reads_replica:
+                self.replica_lanes[lane] = None
         entry = rank, waiter.number, waiter
         self._entries[waiter] = lane, entry
         lane.waiting.add(entry)
@@ -135,6 +152,7 @@ class WaitQueue:
         lane.waiting.discard(entry)
         if not (lane.waiting or lane.serving):
             del self._lanes[lane.name]
+            self.replica_lanes.pop(lane, None)
             self._idle.pop(lane, None)
         if isinstance(waiter, BlockedClient):
             del self.clients[waiter.kind][waiter]
@@ -162,7 +180,7 @@ class WaitQueue:
             heappush(self._due, (lane.first.order, lane))
 
     def first_due(self) -> Lane | None:
-        """Return the lane whose turn it is. It keeps the turn until `pass_over` or `rest`."""
+        """Return the lane whose turn it is. It keeps the turn until `pass_over` or `make_idle`."""
         while self._due:
             order, lane = self._due[0]
             if not lane.waiting:
@@ -177,8 +195,8 @@ class WaitQueue:
         """End the turn of `first_due`, which stays due until it is offered another."""
         heappop(self._due)[1].is_listed = False
 
-    def rest(self, lane: Lane) -> None:
-        """End the turn of `first_due`, and make it idle."""
+    def make_idle(self, lane: Lane) -> None:
+        """End the turn of `first_due` until the next change."""
         self.pass_over()
         self._idle[lane] = None
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.resp.execution.remote_blocking import FILL, NON_CONSUMING_TYPE
 from hypercache.resp.placement import key_positions
+from hypercache.resp.table import ANY_CHANGE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 class Waiter:
     """Base class of the entries in a key's wait queue."""
 
-    __slots__ = ("_done", "kind", "lane", "needs_key", "number", "since", "store_keys", "timer", "waiting")
+    __slots__ = ("_done", "kind", "lane", "needs_key", "number", "reads_replica", "since", "store_keys", "timer", "waiting")
 
     def __init__(
         self, waiting: WaitQueues, store_keys: list[Place], kind: str, done: Callable[[bytes], None], *, needs_key: bool
@@ -27,6 +28,7 @@ class Waiter:
         self.store_keys = store_keys
         self.kind = kind
         self.needs_key = needs_key  # whether it is also served when a key is deleted or changes type
+        self.reads_replica = False  # whether its attempts may run on this node's replica, which may lag (READONLY)
         self.timer: Any = None  # the timeout call; None to wait forever
         self.since = 0.0  # the reactor time at which its first client blocked; the order of the queue
         self.number = next(waiting.arrivals)
@@ -54,6 +56,11 @@ class Waiter:
     def awaits_deletion(self) -> bool:
         """Whether a missing key may end the wait."""
         return self.needs_key or self.kind == FILL
+
+    @property
+    def watches_table(self) -> bool:
+        """Whether it needs every change of this node's copy of a key, including replicated ones."""
+        return self.kind == ANY_CHANGE or self.reads_replica
 
     @property
     def is_predictable(self) -> bool:
@@ -120,8 +127,9 @@ class BlockedClient(Waiter):
         self.empty_replies = blocks.empty_replies
         self.shared = blocks.shared  # whether its command leaves the data for other waiters
         self.group = None if blocks.group is None else blocks.group(request)
+        self.reads_replica = session.readonly and "readonly" in entry.flags
         if blocks.group is not None:
-            self.lane = entry.name, self.group
+            self.lane = entry.name, self.group, self.reads_replica
         elif not blocks.shared:
             self.lane = blocks.kind, blocks.needs_key
         # The reply to send if the current attempt finds nothing, once the wait is due to end.
