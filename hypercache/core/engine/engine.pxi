@@ -1103,16 +1103,11 @@ cdef class Engine:
     cdef bint evict_to_store_limit(self) except -1:
         """Evict a few keys for the store's own limit. Return whether it is met; otherwise `Keyspace.make_room` must continue."""
         cdef Table table = self.table
-        cdef Memory memory = self.core.memory
-        cdef Py_ssize_t before
         for _ in range(STORE_EVICTIONS_MAX_COUNT):
-            before = memory.overhead
             if not table.policy or table.backed or table.has_cleanup() or has_excess_tombstones(table):
                 return False
             if not evict_with_events(self, table):
                 return False
-            # The new tombstones.
-            table.overhead += memory.overhead - before
             if not exceeds_limit(table):
                 return True
         return False
@@ -1126,7 +1121,7 @@ cdef class Engine:
             return False
         before = table.deleted.used_bytes
         shed = self.store.shed_tombstones()
-        self.core.memory.overhead += <Py_ssize_t>table.deleted.used_bytes - before
+        account_tombstones(table, before)
         return shed
 
 

@@ -162,7 +162,6 @@ cdef int evict_victim(Table table, Victim* found) except -1:
     """Remove an expired or evicted record, and record the deletion for replication and client invalidation."""
     cdef Record* record = record_in(found.entry)
     cdef bint expired = table.has_expired(record) and not table.importing
-    cdef Py_ssize_t before
     table.expired += expired
     table.evicted += not expired
     if table.victims is not None:
@@ -177,10 +176,7 @@ cdef int evict_victim(Table table, Victim* found) except -1:
     if not expired:
         table.dirty[key] = 0
     if not table.alone:
-        before = table.deleted.used_bytes
-        table.deleted.bury(found.slot, key, stamp)
-        if table.memory is not None:
-            table.memory.overhead += <Py_ssize_t>table.deleted.used_bytes - before
+        add_tombstone(table, found.slot, key, stamp)
     return 0
 
 

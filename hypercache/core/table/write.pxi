@@ -19,8 +19,27 @@ cdef inline object tombstone_of(Table table, uint32_t slot, const char* key, siz
 
 cdef inline int discard_tombstone(Table table, uint32_t slot, const char* key, size_t size) except -1:
     """Remove the tombstone of a key that was written again, if it has one."""
-    if tombstone_of(table, slot, key, size) is not None:
-        table.deleted.discard(slot, PyBytes_FromStringAndSize(key, size))
+    cdef Py_ssize_t before
+    if tombstone_of(table, slot, key, size) is None:
+        return 0
+    before = table.deleted.used_bytes
+    table.deleted.discard(slot, PyBytes_FromStringAndSize(key, size))
+    return account_tombstones(table, before)
+
+
+cdef inline int add_tombstone(Table table, uint32_t slot, bytes key, stamp) except -1:
+    """Add the tombstone of a key that this node has removed."""
+    cdef Py_ssize_t before = table.deleted.used_bytes
+    table.deleted.bury(slot, key, stamp)
+    return account_tombstones(table, before)
+
+
+cdef inline int account_tombstones(Table table, Py_ssize_t before) except -1:
+    """Count a change of the tombstones' size towards the store's and the node's memory limit."""
+    cdef Py_ssize_t growth = <Py_ssize_t>table.deleted.used_bytes - before
+    table.overhead += growth
+    if table.memory is not None:
+        table.memory.overhead += growth
     return 0
 
 

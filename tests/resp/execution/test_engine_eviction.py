@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 
@@ -182,3 +183,39 @@ def test_every_key_is_sampled_before_any_is_sampled_again(tag: str) -> None:
     # A cold key survives if it is sampled with another or skipped as others are removed: 2 on average, versus 7 with random
     # sampling. Key positions differ in each process.
     assert sum(forgotten_that_stay(f"{tag}{round_}") for round_ in range(8)) <= 8 * 4
+
+
+def replicating_client(owner: str) -> tuple[EngineClient, Any]:
+    """Return a client whose deletions leave tombstones, and its store or keyspace with a memory limit."""
+    client = EngineClient()
+    client.keyspace.start_journals(lambda _: None)
+    client.keyspace.policy = built_in_policies()["lru"]
+    limited = client.keyspace if owner == "node" else client.session.store
+    limited.maxmemory = limited.used_bytes() + BOUND_BYTES
+    return client, limited
+
+
+@pytest.mark.parametrize("owner", ["node", "store"])
+def test_the_tombstones_of_deleted_keys_count_towards_a_limit_at_once(owner: str) -> None:
+    client, limited = replicating_client(owner)
+    client.run("set", "kept", "v")
+    for number in range(1000):
+        client.run("set", number, "v")
+        client.run("del", number)
+    assert limited.used_bytes() <= limited.maxmemory + SLACK_BYTES
+
+
+@pytest.mark.parametrize("owner", ["node", "store"])
+def test_no_key_is_evicted_for_tombstones_that_writes_have_replaced(owner: str) -> None:
+    keys, needed = [f"{{t}}{number}" for number in range(300)], 0
+    # The first run has no limit, and measures the memory that the keys need.
+    for _ in range(2):
+        client, limited = replicating_client(owner)
+        limited.maxmemory = needed
+        client.run("mset", *(word for key in keys for word in (key, "v")))
+        client.run("del", *keys)
+        client.keyspace.used_bytes()  # as maintenance does
+        for key in keys[1:]:
+            client.run("set", key, "v" * 1000)
+        assert client.session.store.evicted == 0
+        needed = limited.used_bytes() + VALUE_MAX_BYTES

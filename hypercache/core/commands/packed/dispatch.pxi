@@ -103,7 +103,7 @@ cdef int remove_key(Engine engine, Argument* key, uint32_t slot, uint64_t hashed
         table.clock += 1
         table.dirty[name] = 0
         if not table.alone:
-            table.deleted.bury(slot, name, stamp_from(table.clock, table.own))
+            add_tombstone(table, slot, name, stamp_from(table.clock, table.own))
     return 0
 
 
