@@ -55,6 +55,26 @@ def test_any_write_serves_all_readers(line: str) -> None:
     assert [client.replies for client in clients] == [[1]] * 3
 
 
+def test_commands_that_store_their_result_serve_the_clients_of_the_destination() -> None:
+    route = Route("one node")
+    for key, count in (("small", 3), ("large", 200)):
+        route.ask(f"SADD @{key}-set " + " ".join(map(str, range(count))))
+        route.ask(f"ZADD @{key}-zset " + " ".join(f"{number} {number}" for number in range(count)))
+    lines = [("BITOP NOT @to @bits", None), ("PFMERGE @to", None)]
+    for key in ("@small", "@large"):
+        lines += [(f"{name} @to {key}-set", None) for name in ("SINTERSTORE", "SUNIONSTORE", "SDIFFSTORE")]
+        lines += [(f"{name} @to 1 {key}-zset", "BZPOPMIN") for name in ("ZINTERSTORE", "ZUNIONSTORE", "ZDIFFSTORE")]
+        lines += [(f"ZRANGESTORE @to {key}-zset 0 -1", "BZPOPMIN"), (f"COPY {key}-zset @to", "BZPOPMIN")]
+        lines += [(f"SORT {key}-set STORE @to", "BLPOP"), (f"SMOVE {key}-set @to 0", None)]
+    route.ask("SET @bits 1")
+    for line, pop in lines:
+        for waiting in ["PLUG.EXISTS 0 @to", *([f"{pop} @to 0"] if pop else [])]:
+            clients = route.block(waiting)
+            route.ask(line)
+            assert served(clients) == [0], (line, waiting)
+            route.ask("DEL @to")
+
+
 def test_a_wait_ends_at_its_timeout_or_by_client_unblock(any_route: str) -> None:
     route = Route(any_route)
     (timed,) = route.block("PLUG.EXISTS 0.1 @k")
