@@ -190,6 +190,7 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
         if out_of_time():
             return
     store.expiry_events.maintain(store, out_of_time)
+    store._tombstones.collect_settled(out_of_time)
     if store._tombstones.used_bytes and (store.forgets or store.floor):
         # The floor of a flush replaces the tombstones below it, also for a member that is offline.
         aged = (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT if store.forgets else 0

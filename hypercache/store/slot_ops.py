@@ -156,7 +156,7 @@ def slot_in_sync(store: Store, slot: int, stamp: int) -> None:
 
 
 def settle_slots(store: Store, slots: Sequence[int], stamp: int) -> None:
-    """Do `slot_in_sync` and `collect_slot` for many slots."""
+    """Do `slot_in_sync` and `collect_slot` for slots. If they have many tombstones, `maintain` drops those in steps."""
     store._tombstones.settle(slots, stamp)
     if store._histories is not None:
         for slot in slots:

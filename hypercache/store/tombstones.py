@@ -1,6 +1,6 @@
 """Tombstones: the timestamps of deletions, which stop older copies from resurrecting a key (consistency.md, rules 7 and 11).
 
-A tombstone is removed when all replicas of its slot have it (`collect_slot`), or by age. Their number is also limited:
+A tombstone is removed when all replicas of its slot have it (`settle`), or by age. Their number is also limited:
 
 - Near the limit, a slot's oldest tombstones are replaced by one timestamp, the slot's *floor*. A received record counts as deleted
   if its key is missing here and it is not newer than the floor. This is safe only up to the timestamp at which all replicas of the
@@ -12,7 +12,7 @@ A tombstone is removed when all replicas of its slot have it (`collect_slot`), o
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from itertools import count
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import COMPILED
@@ -23,7 +23,7 @@ if COMPILED:
     from hypercache.core import _compiled
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Sequence
+    from collections.abc import Callable, Container, Iterator, Sequence
 
 # The core's containers keep keys and stamps outside of Python's allocator, which rarely returns memory to the system.
 _KeyStamps: Final[Any] = _compiled.KeyStamps if COMPILED else dict
@@ -47,6 +47,9 @@ _EVICTED_BYTES: Final = 64
 _STEP_COUNT: Final = 64
 _STALE_SLACK_COUNT: Final = 64
 
+_REBUILT_MAX_COUNT: Final = 1024
+"""A slot with more tombstones, as hash tags cause, is collected in several steps."""
+
 _NEAR_SHARE: Final = 8
 """The limit is near when less than 1/8 of it is left. Each insertion then sweeps 8 entries, covering all before the limit."""
 
@@ -58,8 +61,10 @@ class Tombstones:
 
     __slots__ = (
         "_aged",
+        "_collection",
         "_near",
         "_recent",
+        "_settled",
         "_synced",
         "by_slot",
         "count",
@@ -90,6 +95,9 @@ class Tombstones:
         self._near = limit - limit // _NEAR_SHARE
         # By slot, the stamp up to which all its replicas are in sync. It is empty until the first one. A dict would need 2 MB.
         self._synced: list[int] = []
+        # The slots that `settle` has left to `collect_settled`, each with its stamp, and the steps that remain of the current one.
+        self._settled: dict[int, int] = {}
+        self._collection: Iterator[None] | None = None
         self.by_slot: dict[int, dict[bytes, int]] = {}  # never rebound: the compiled table checks whether it is empty
         # (key, stamp) in insertion order: all of `_aged`, then `_recent`. An entry is stale if its stamp is no longer the key's. A
         # sweep moves live entries from one queue to the other and drops stale ones, so that repeatedly deleted keys neither fill
@@ -198,13 +206,46 @@ class Tombstones:
                 synced[slot] = stamp
 
     def settle(self, slots: Sequence[int], stamp: int) -> None:
-        """Do `slot_in_sync` and `collect_slot` for many slots, most of which have no tombstones."""
+        """Do `slot_in_sync` for slots, and `collect_slot` for a few tombstones. The others are left to `collect_settled`."""
         self._mark_in_sync(slots, stamp)
+        left = _STEP_COUNT
         for slot in filter(self.by_slot.__contains__, slots):
+            left -= len(self.by_slot[slot])
+            if left >= 0:
+                self.collect_slot(slot, stamp)
+            else:
+                self._settled[slot] = stamp
+
+    def collect_settled(self, out_of_time: Callable[[], bool]) -> None:
+        """Drop the tombstones that `settle` has left. Stops at ``out_of_time()``."""
+        while self._collection or self._settled:
+            self._collection = self._collection or self._collect_in_steps(*self._settled.popitem())
+            if any(out_of_time() for _ in self._collection):
+                return
+            self._collection = None
+
+    def _collect_in_steps(self, slot: int, stamp: int) -> Iterator[None]:
+        stamps = self.by_slot.get(slot, _EMPTY)
+        if len(stamps) <= _REBUILT_MAX_COUNT:
             self.collect_slot(slot, stamp)
+            yield
+            return
+        # A dict must not change while it is iterated.
+        keys = reversed(stamps if COMPILED else list(stamps))
+        while some := list(islice(keys, _STEP_COUNT)):
+            for key in some:
+                if 0 < self.get(slot, key) <= stamp:
+                    self._forget(slot, key)
+            yield
+
+    def _cancel_collection(self) -> None:
+        """Forget what `settle` has left. The next comparison of the replicas settles the slots again."""
+        self._settled.clear()
+        self._collection = None
 
     def drop_slot(self, slot: int) -> None:
         """Drop all state of a slot that this node no longer holds."""
+        self._cancel_collection()
         stamps = self.by_slot.pop(slot, None)
         if stamps is not None:
             self.count -= len(stamps)
@@ -224,6 +265,7 @@ class Tombstones:
 
     def forget_marks_above(self, limit: int) -> None:
         """Drop the per-slot sync stamps and floors that are above ``limit``."""
+        self._cancel_collection()
         self._synced = [0 if stamp > limit else stamp for stamp in self._synced]
         for slot in [slot for slot, stamp in self.floors.items() if stamp > limit]:
             del self.floors[slot]
@@ -231,6 +273,7 @@ class Tombstones:
 
     def clear(self) -> None:
         """Drop all state."""
+        self._cancel_collection()
         self.count = self.used_bytes = 0
         for container in (self._synced, self.floors, self.evicted, self.by_slot, self._aged, self._recent):
             container.clear()

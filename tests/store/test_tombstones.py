@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -267,3 +270,38 @@ def test_settling_many_slots_equals_settling_each() -> None:
         singly.collect_slot(slot, stamp_at(20))
     assert together.count == 20
     assert [getattr(together, name) for name in Tombstones.__slots__] == [getattr(singly, name) for name in Tombstones.__slots__]
+
+
+@pytest.mark.parametrize("form", [b"%d", b"{t}%d"], ids=["many slots", "one slot"])
+def test_settled_tombstones_are_collected_in_steps_while_keys_change(form: bytes) -> None:
+    store, keys = make(replicating=True), [form % number for number in range(3000)]
+    store.forgets = False
+    for number, key in enumerate(keys):
+        store.apply_delete(key, stamp_at(1 + number % 4))
+    store.settle_slots(sorted({*map(slot_of, keys)}), stamp_at(3))
+    counts = [len(keys), store.tombstones]
+    for key in keys[:20]:
+        store.maintain(after(1))
+        counts.append(store.tombstones)
+        store.put(key, b"v")
+        store.delete(key)
+    assert 0 < max(earlier - later for earlier, later in pairwise(counts)) <= 64
+    store.maintain(never)
+    assert {key for key, _ in store.buried()} == {*keys[:20], *keys[3::4]}
+    assert store.tombstones_lost == 0
+
+
+@pytest.mark.parametrize("reset", ["drop_slot", "clear", "forget_marks_above"])
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_collection_does_not_outlast_what_the_replicas_had_confirmed(reset: str, has_begun: bool) -> None:
+    buried, slot, keys = Tombstones(10_000, 1), slot_of(b"t"), [b"{t}%d" % number for number in range(1100)]
+    for key in keys:
+        bury(buried, key, stamp_at(1))
+    buried.settle([slot], stamp_at(2))
+    if has_begun:
+        buried.collect_settled(after(1))
+    getattr(buried, reset)(*{"drop_slot": [slot], "clear": [], "forget_marks_above": [stamp_at(1)]}[reset])
+    for key in keys:
+        bury(buried, key, stamp_at(1))
+    buried.collect_settled(never)
+    assert buried.count == len(keys)

@@ -44,6 +44,13 @@ cdef class KeyStamps:
     def __iter__(self):
         return iter(member_view(self, &self.entries))
 
+    def __reversed__(self):
+        """Yield the keys, last first. Keys may be added and removed meanwhile: none of the others is missed."""
+        cdef uint32_t index = self.entries.count
+        while index and self.entries.count:
+            index = min(index, self.entries.count) - 1
+            yield member_bytes(self.entries.ptr[index])
+
     def __eq__(self, other):
         return dict(self.items()) == other
 

@@ -129,7 +129,9 @@ def _chunks(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], 
         name = store.name.encode()
         if floor:
             batch.flush(name, floor)
-        for key, deleted_at in store.buried():
+        for count, (key, deleted_at) in enumerate(store.buried(), 1):
+            if not count % _STEP_COUNT:
+                yield None
             if floor < deleted_at <= stamp:
                 batch.delete(name, key, deleted_at, store.vector_of(key, deleted_at))
                 if batch.size >= PERSIST_BATCH_BYTES:

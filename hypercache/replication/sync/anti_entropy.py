@@ -400,5 +400,4 @@ def is_synced(store: Store) -> bool:
 def settle(store: Store, slot: int, stamp: int) -> None:
     """Drop a slot's tombstones at or below ``stamp``, up to which all its replicas were in sync."""
     if store.tombstones:
-        store.slot_in_sync(slot, stamp)
-        store.collect_slot(slot, stamp)
+        store.settle_slots((slot,), stamp)
