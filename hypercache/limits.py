@@ -277,6 +277,8 @@ OPERATION_LOG_MAX_BYTES: Final = 16 * MIB
 OPERATION_LOG_KEY_MAX_BYTES: Final = 8 * MIB
 OPERATION_LOG_KEY_MAX_COUNT: Final = 65536
 OPERATION_LOG_STEP_BYTES: Final = 100
+# The operation logs of all stores. Beyond it, maintenance trims the largest.
+OPERATION_LOGS_MAX_BYTES: Final = 32 * MIB
 ACKNOWLEDGED_MAX_COUNT: Final = 16384
 ACKNOWLEDGED_KEY_MAX_BYTES: Final = 1024
 # The arguments of all commands between MULTI and EXEC, except for the largest command.

@@ -9,6 +9,7 @@ from hypercache.limits import (
     DATABASES_COUNT,
     EVICTION_SAMPLES_COUNT,
     EVICTION_STEPS_PER_MS_COUNT,
+    OPERATION_LOGS_MAX_BYTES,
     STORES_MAX_COUNT,
     TOMBSTONES_MAX_COUNT,
 )
@@ -437,6 +438,10 @@ class Keyspace:
             self.peak_bytes = used
         return used
 
+    def operation_log_bytes(self) -> int:
+        """Return the approximate size of all operation logs. They count towards no memory limit."""
+        return sum([store.operation_log.__sizeof__() for store in self.stores.values()])
+
     def keep_expired(self, *, kept: bool) -> None:
         """Pause or resume the removal of keys that expire by this node's clock. They remain invisible either way."""
         for store in self.stores.values():
@@ -547,6 +552,8 @@ class Keyspace:
                 if out_of_time():
                     return
         stores = list(self.stores.values())
+        while self.operation_log_bytes() > OPERATION_LOGS_MAX_BYTES and not out_of_time():
+            max(stores, key=lambda store: store.operation_log.__sizeof__()).operation_log.trim()
         self._first = first = (self._first + 1) % len(stores)
         for store in stores[first:] + stores[:first]:
             if store.log is not None and store.count:

@@ -77,6 +77,9 @@ class OperationLog(_Decoding):
     def __len__(self) -> int:
         return len(self._by_key)
 
+    def __sizeof__(self) -> int:
+        return self._used_bytes
+
     def note(self, key: bytes, follows: int, stamp: int, command: Sequence[bytes]) -> None:
         """Append a change.
 
@@ -98,9 +101,13 @@ class OperationLog(_Decoding):
         while chain and (self._sizes[key] > OPERATION_LOG_KEY_MAX_BYTES or len(chain) > OPERATION_LOG_KEY_MAX_COUNT):
             self._drop(key, 1)
         while self._used_bytes > OPERATION_LOG_MAX_BYTES:
-            # Only half of it: if many keys are busy, even the least recent one has steps that were not sent yet.
-            oldest, chain = next(iter(self._by_key.items()))
-            self._drop(oldest, (len(chain) + 1) // 2)
+            self.trim()
+
+    def trim(self) -> None:
+        """Drop the older half of the steps of the least recently changed key. The log must not be empty."""
+        # Only half: if many keys are busy, even the least recent one has steps that were not sent yet.
+        oldest, chain = next(iter(self._by_key.items()))
+        self._drop(oldest, (len(chain) + 1) // 2)
 
     def note_snapshot(self, stamp: int) -> None:
         """Record that a snapshot was taken, whose records have at most the clock of this stamp."""

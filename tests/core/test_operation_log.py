@@ -36,10 +36,12 @@ def test_random_operations_match_python(seed: int, longest: int) -> None:
                 log.note_encoded(key, follows, stamp(clock), 2 * encoded_command(command))
             if choice < 0.05:
                 log.note_snapshot(stamp(clock))
+            elif choice < 0.1 and log:
+                log.trim()
             elif choice > 0.997:
                 log.clear()
             views = log.commands_since(*query), log.deltas(*query, merged=True), log.deltas(*query, merged=False)
-            answers.append((len(log), log.leads_to(other, query[2]), *views))
+            answers.append((len(log), log.__sizeof__(), log.leads_to(other, query[2]), *views))
         assert answers[0] == answers[1]
 
 

@@ -6,12 +6,15 @@ import random
 
 from hypercache.limits import (
     DELTA_VALUE_MIN_BYTES,
+    MIB,
     OPERATION_LOG_KEY_MAX_BYTES,
     OPERATION_LOG_KEY_MAX_COUNT,
     OPERATION_LOG_MAX_BYTES,
+    OPERATION_LOGS_MAX_BYTES,
 )
 from hypercache.store import Store
 from hypercache.store.operation_log import OperationLog
+from tests.store.stores import make_keyspace, never, store_of
 
 
 def test_commands_between_two_stamps_are_returned_in_order() -> None:
@@ -58,3 +61,16 @@ def test_only_replicated_changes_to_existing_large_values_are_logged() -> None:
     assert store.operation_log
     store.flush()
     assert not store.operation_log
+
+
+def test_maintenance_trims_the_largest_logs_to_the_limit_of_the_node() -> None:
+    keyspace = make_keyspace()
+    logs = [store_of(keyspace, index).operation_log for index in range(7)]
+    for log, count in zip(logs, (2, 7, 7, 7, 7, 7, 7), strict=True):
+        for stamp in range(1, count + 1):
+            log.note_encoded(b"k", stamp, stamp + 1, bytes(MIB))
+    assert keyspace.operation_log_bytes() > 44 * MIB
+    keyspace.maintain(never)
+    assert OPERATION_LOGS_MAX_BYTES - 4 * MIB < keyspace.operation_log_bytes() <= OPERATION_LOGS_MAX_BYTES
+    assert logs[0].commands_since(b"k", 1, 3)
+    assert all(log.commands_since(b"k", 7, 8) for log in logs[1:])

@@ -131,6 +131,9 @@ cdef class OperationLog:
     def __len__(self):
         return len(self.chains)
 
+    def __sizeof__(self):
+        return self.used_bytes
+
     def note(self, bytes key not None, follows, stamp, command):
         """Append a change."""
         self.add_command(key, unboxed_stamp(follows), unboxed_stamp(stamp), command)
@@ -172,6 +175,11 @@ cdef class OperationLog:
             found.append((boxed_stamp(chain.step(index).base), boxed_stamp(chain.stamp_after(end - 1)), bytes_of(&commands)))
             index = end
         return found
+
+    cpdef trim(self):
+        """Drop the older half of the steps of the least recently changed key. The log must not be empty."""
+        cdef Chain chain = self.chains[next(iter(self.chains))]
+        self.drop(chain, (chain.count - chain.first + 1) // 2)
 
     def clear(self):
         """Drop all entries."""
@@ -250,8 +258,7 @@ cdef class OperationLog:
         while chain.used_bytes() > CHAIN_MAX_BYTES or chain.count - chain.first > CHAIN_MAX_COUNT:
             self.drop(chain, 1)
         while self.used_bytes > CHAINS_MAX_BYTES:
-            chain = self.chains[next(iter(self.chains))]
-            self.drop(chain, (chain.count - chain.first + 1) // 2)
+            self.trim()
         return 0
 
     @cython.final
