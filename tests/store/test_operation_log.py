@@ -10,10 +10,12 @@ from hypercache.limits import (
     OPERATION_LOG_KEY_MAX_BYTES,
     OPERATION_LOG_KEY_MAX_COUNT,
     OPERATION_LOG_MAX_BYTES,
+    OPERATION_LOG_STEP_BYTES,
     OPERATION_LOGS_MAX_BYTES,
 )
 from hypercache.store import Store
 from hypercache.store.operation_log import OperationLog
+from tests.resp.exchange import EngineClient
 from tests.store.stores import make_keyspace, never, store_of
 
 
@@ -74,3 +76,9 @@ def test_maintenance_trims_the_largest_logs_to_the_limit_of_the_node() -> None:
     assert OPERATION_LOGS_MAX_BYTES - 4 * MIB < keyspace.operation_log_bytes() <= OPERATION_LOGS_MAX_BYTES
     assert logs[0].commands_since(b"k", 1, 3)
     assert all(log.commands_since(b"k", 7, 8) for log in logs[1:])
+
+
+def test_info_reports_the_logs_as_memory_that_eviction_does_not_count() -> None:
+    client = EngineClient()
+    client.session.store.operation_log.note_encoded(b"k", 1, 2, bytes(5000 - OPERATION_LOG_STEP_BYTES))
+    assert b"mem_not_counted_for_evict:5000\r\n" in client.run("INFO", "memory")

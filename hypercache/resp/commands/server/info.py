@@ -102,7 +102,7 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "maxmemory": limit,
         "maxmemory_human": human(limit),
         "maxmemory_policy": _setting(server, "maxmemory-policy"),
-        "mem_not_counted_for_evict": 0,
+        "mem_not_counted_for_evict": server.keyspace.operation_log_bytes(),
         **server.keyspace.defragmenter.memory_fields(),
         # Flushed data that is not yet freed. Checking for it frees a small part.
         "lazyfree_pending_objects": sum(store.release_one() for store in server.keyspace.all_stores()),
