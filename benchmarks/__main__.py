@@ -30,6 +30,7 @@ NAMES = (
     "eviction",
     "fragmentation",
     "persistence",
+    "restart",
     "storage",
     "transfer",
     "tags",
@@ -54,7 +55,7 @@ _MODULES = {"json": "json_documents"}
     "--rounds",
     type=click.IntRange(1),
     help="Rounds per median.  "
-    "[default: 5; commands, deployments, safe_writes, transfer, workers 3; eviction 15; fragmentation, --quick 1]",
+    "[default: 5; commands, deployments, restart, safe_writes, transfer, workers 3; eviction 15; fragmentation, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -105,6 +106,7 @@ def main(
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "fragmentation": {"only": selection["only"]},
         "peers": selection,
+        "restart": {"only": selection["only"]},
         "safe_writes": {"only": selection["only"], "seconds": seconds},
         "transfer": {"only": selection["only"], "scale": scale},
     }
