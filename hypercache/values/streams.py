@@ -6,8 +6,8 @@ As in Redis, entries are stored in nodes of limited size, and an approximate tri
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from itertools import islice
-from operator import itemgetter
+from itertools import chain, islice
+from operator import ge, itemgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -252,7 +252,7 @@ class Stream:
         _check(nodes)
         self.nodes = nodes
         self._count = sum([len(node.ids) for node in nodes])
-        self._bytes = sum([ENTRY_BYTES + cost_of(row) for node in nodes for row in node.rows])
+        self._bytes = self._count * ENTRY_BYTES + sum([cost_of([*chain.from_iterable(node.rows)]) for node in nodes])
 
     # Entries
 
@@ -531,12 +531,12 @@ def _copy(value: Stream) -> Stream:
 def _check(nodes: Sequence[Node]) -> None:
     before: Id | None = None
     for node in nodes:
-        if not node.ids or len(node.ids) != len(node.rows) or any(len(row) % 2 for row in node.rows):
+        ids = node.ids
+        if not ids or len(ids) != len(node.rows) or any(size % 2 for size in set(map(len, node.rows))):
             raise ValueError("a node lacks something")
-        for entry in node.ids:
-            if before is not None and entry <= before:
-                raise ValueError("the ids do not grow")
-            before = entry
+        if (before is not None and ids[0] <= before) or any(map(ge, ids, ids[1:])):
+            raise ValueError("the ids do not grow")
+        before = ids[-1]
 
 
 STREAM: Final = register(
