@@ -97,7 +97,7 @@ WATCHED += tests/net/peers/test_fast_path.py tests/net/peers/test_fast_path_sock
 WATCHED += tests/replication/stream/test_change_sender.py tests/routing/test_bundles_over_links.py tests/routing/test_reply_barrier.py
 WATCHED += tests/net/tls/test_compiled.py tests/net/tls/test_transport.py tests/net/resp_server/test_close.py
 WATCHED += tests/net/resp_server/test_protocol.py tests/net/resp_server/test_disconnected_clients.py
-WATCHED += tests/resp/execution/test_compiled_edits.py
+WATCHED += tests/resp/execution/test_compiled_edits.py tests/persistence/stores/test_journal_batches.py
 watched: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED); test $$? = 69 || \
 		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -m '$(MARKS)' -k 'not python and not idle_connections' $(WATCHED)"

@@ -573,6 +573,8 @@ LOADING_ERROR_MAX_BYTES: Final = 200
 PERSIST_SEGMENT_BYTES: Final = 64 * MIB
 # Bytes encoded at a time, and the size of a snapshot's batches. A batch of the log has all changes that are waiting.
 PERSIST_BATCH_BYTES: Final = 1 * MIB
+# Above this size, a deadline change is logged without the value.
+PERSIST_DEADLINE_ONLY_MIN_BYTES: Final = KIB
 PERSIST_PART_BYTES: Final = 8 * MIB
 # A record is one frame, however long its key is.
 PERSIST_RECORD_MAX_BYTES: Final = 2048 * MIB

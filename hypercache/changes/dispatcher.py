@@ -37,6 +37,13 @@ class Sink:
         """Return True if this sink needs the store's changed keys."""
         return True
 
+    def read_journals(self, store: Store) -> bool:
+        """Let a direct sink read `Store.dirty` and `Store.received` itself. They have all the changes of this iteration.
+
+        Return False, with nothing done, to get `changed`, `received` and `on_iteration_end` instead.
+        """
+        return False
+
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Handle local changes.
 
@@ -157,12 +164,17 @@ class Changes:
 
     def report_directly(self, store: Store, sinks: list[Sink]) -> None:
         """Pass a store's journals to the `other_readers` and end their iteration, without a dispatch by the reactor."""
-        if store.dirty:
+        has_received = bool(store.received) and self._received_sinks == sinks
+        if (has_received or not store.received) and not self.has_changed(ignored=store):
+            sinks = [each for each in sinks if not each.read_journals(store)]
+        if store.dirty and not sinks:
+            store.dirty.clear()
+        elif store.dirty:
             whole, deadlines = drain_journal(store)
             for sink in sinks:
                 sink.changed(store, whole, deadlines)
-        if store.received and self._received_sinks == sinks:
-            keys, store.received = store.received, {}
+        if has_received:
+            keys, store.received = store.received or {}, {}
             for sink in sinks:
                 sink.received(store, keys)
         for sink in sinks:
@@ -182,10 +194,10 @@ class Changes:
         if self._invalidation_sinks:
             self.schedule_dispatch()
 
-    def has_changed(self) -> bool:
-        """Return whether a journal or a floor has changes that the sinks have not seen."""
+    def has_changed(self, ignored: Store | None = None) -> bool:
+        """Return whether a floor, or a journal of any store but ``ignored``, has changes that the sinks have not seen."""
         for store in self._keyspace.stores.values():
-            if store.dirty or store.received or store.floor != self._floors.get(store.name, 0):
+            if (store is not ignored and (store.dirty or store.received)) or store.floor != self._floors.get(store.name, 0):
                 return True
         return False
 

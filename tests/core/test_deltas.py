@@ -35,7 +35,7 @@ EDITS: Final = (
 VALUES: Final = {
     "list": (f"RPUSH k {NUMBERS} {'v' * 9000} 0 {NUMBERS}", "RPUSH k #|LPUSHX k #|LPOP k|RPOP k 2|LSET k -1 #|LINSERT k AFTER # #"),
     "set": (f"SADD k {NUMBERS}", "SADD k # x#|SREM k # #|SPOP k"),
-    "hash": (f"HSET k {NUMBERS}", "HSET k # #|HSETNX k x# #|HDEL k # #|HINCRBY k # -#"),
+    "hash": (f"HSET k {NUMBERS}", "HSET k # #|HSETNX k x# #|HDEL k # #|HINCRBY k # -#|HINCRBYFLOAT k f# 0.#"),
     "sorted set": (
         f"ZADD k {NUMBERS}",
         "ZADD k #.5 #|ZINCRBY k # #|ZREM k #|ZPOPMIN k|GEOADD k 1.# 2.# g#|ZREMRANGEBYSCORE k 5# 5#",
@@ -46,7 +46,7 @@ VALUES: Final = {
     ),
     "hash with field TTLs": (
         f"HSET k {NUMBERS}|HEXPIRE k 5000 FIELDS 5 990 992 994 996 998",
-        "HSET k # #|HDEL k # #|HEXPIRE k 1# FIELDS 2 # #|HSETEX k EX 1# FIELDS 1 # #|HPERSIST k FIELDS 1 #",
+        "HSET k # #|HSETNX k # #|HINCRBY k # 1|HDEL k #|HEXPIRE k # FIELDS 2 # #|HSETEX k EX 1# FIELDS 1 # #|HPERSIST k FIELDS 1 #",
     ),
     "blob": ("BF.RESERVE k 0.001 20000", "BF.ADD k #"),
     "inline string": (f"SET k {'v' * 9000}", EDITS),

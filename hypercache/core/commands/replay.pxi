@@ -10,7 +10,8 @@ from hypercache.values.expiring_hashes import ExpiringHash, expire_at
 cdef dict _REPLAYED_OPS = {
     NAMES[each]: each
     for each in (
-        HSET, HMSET, HSETNX, HDEL, HINCRBY, SADD, SREM, LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LREM, LTRIM, LSET, LINSERT,
+        HSET, HMSET, HSETNX, HDEL, HINCRBY, HINCRBYFLOAT, SADD, SREM,
+        LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LREM, LTRIM, LSET, LINSERT,
         ZADD, ZINCRBY, ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX, GEOADD, XADD, XTRIM, XDEL, XACK,
         APPEND, SETRANGE, SETBIT, BITFIELD, PFADD,
     )
@@ -66,7 +67,7 @@ cdef class DeltaReplayer:
         if type(value) is Blob:
             return name == b"hypercache.patch" and request.count == 4 and replay_patch(a, value)
         if type(value) is ExpiringHash:
-            return replay_on_expiring_hash(request, a, value)
+            return replay_on_expiring_hash(request, a, value, &self.replies)
         if request.op < 0:
             return False
         if value is None:
@@ -149,12 +150,31 @@ cdef int store_replayed(store, Table table, IncomingDelta* delta, KeyLookup* fou
 cdef bint apply_delta(store, Table table, IncomingDelta* delta, replay) except -1:
     """Apply a delta that is later than its base, with the help of Python if needed. Return False if its commands do not run."""
     cdef bint is_applied = False
+    if delta.is_deadline_change:
+        return apply_deadline_change(store, table, delta)
     cdef Py_ssize_t done = replay_delta(store, table, delta, &is_applied)
     if is_applied:
         return True
     key, commands = bytes_of(&delta.key), bytes_of(&delta.commands)
     outcome = store.apply_commands(key, commands, delta.deadline, boxed_stamp(delta.stamp), boxed_stamp(delta.base), replay, done)
     return outcome is not None
+
+
+cdef bint apply_deadline_change(store, Table table, IncomingDelta* delta) except -1:
+    """Apply a deadline change that is later than its base (`hypercache.store.replica.apply_deadline`)."""
+    cdef Argument* name = &delta.key
+    cdef uint32_t slot = slot_of(name.ptr, name.size)
+    cdef uint64_t hashed = hash_of(name.ptr, name.size)
+    cdef bytes key = bytes_of(name)
+    if 0 < delta.deadline <= table.now or not builds_on_record(table, delta):
+        return store.apply_deadline(key, delta.deadline, boxed_stamp(delta.stamp), boxed_stamp(delta.base)) is not None
+    table.clock = max(table.clock, delta.stamp.clock)
+    table.change_deadline(name.ptr, name.size, slot, hashed, delta.deadline, delta.stamp.clock, delta.stamp.origin)
+    if table.received is not None:
+        table.received.setdefault(key, boxed_stamp(delta.base))
+        if content_size(table.find_in(slot, hashed, name.ptr, name.size)) >= DELTA_VALUE_BYTES:
+            operation_log_of(store).add_encoded(key, delta.base, delta.stamp, delta.commands)
+    return True
 
 
 def replay_commands(store, bytes key not None, bytes commands not None, int64_t deadline, stamp, follows):
@@ -178,10 +198,14 @@ cdef bint replay_patch(Argument* a, object blob) except -1:
         return False
 
 
-cdef bint replay_on_expiring_hash(Request* request, Argument* a, object value) except -1:
-    """Run HSET, HDEL, HPERSIST, HPEXPIREAT, or HSETEX with PXAT. Python runs those that may remove the last deadline."""
+cdef bint replay_on_expiring_hash(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
+    """Run a command on a hash with field deadlines. Python runs those that may remove the last deadline."""
     cdef int count = request.count, i
     cdef int64_t deadline = 0
+    cdef HashFields fields
+    if request.op in (HSETNX, HINCRBY) and count == 4:
+        fields.value, fields.kind = <PyObject*>value, <PyObject*>ExpiringHash
+        return change_python_hash(request, a, &fields, out) != FALLBACK
     if request.op in (HSET, HMSET) and count > 2 and not count % 2 and len(value.deadlines) > count // 2 - 1:
         for i in range(2, count, 2):
             value.put(bytes_of(&a[i]), bytes_of(&a[i + 1]))

@@ -127,14 +127,46 @@ cdef inline bint is_same(Argument* a, Argument* b) noexcept nogil:
 cdef bint is_packed(const char* text, size_t size) noexcept nogil:
     """Validate untrusted bytes as a complete packed value. Later readers do not check bounds."""
     cdef PackedReader value
-    cdef Argument each
-    cdef uint32_t index, count
     cdef int code = text[0] if size else 0
     if size > COMPACT_MAX_BYTES or not LIST_CODE <= code <= HASH_CODE or not open_packed(text, size, code, &value):
         return False
-    if not value.count or value.count > 2 * COMPACT_MAX_COUNT or (code >= ZSET_CODE and value.count & 1):
+    return skip_valid_items(&value, code) and value.ptr == value.end
+
+
+cdef int64_t soonest_in_packed(const char* text, size_t size) noexcept nogil:
+    """Validate untrusted bytes as a packed hash with field TTLs. Return its earliest deadline, or 0 to leave it to Python."""
+    cdef PackedReader value
+    cdef uint8_t[3] head
+    cdef uint32_t count, _
+    cdef size_t head_size
+    cdef int64_t soonest = 0, deadline
+    if not 0 < size <= COMPACT_MAX_BYTES or text[0] != EXPIRING_CODE or not open_packed(text + 1, size - 1, ARRAY | 2, &value):
+        return 0
+    count = value.count // 2
+    head_size = put_count(head, count)
+    if not skip_valid_items(&value, HASH_CODE) or <size_t>(value.end - value.ptr) < head_size or memcmp(value.ptr, head, head_size):
+        return 0
+    value.ptr += head_size
+    for _ in range(count):
+        if value.ptr < value.end and not value.ptr[0]:
+            value.ptr += 1
+            continue
+        if value.end - value.ptr < 9 or value.ptr[0] != UINT_64:
+            return 0
+        deadline = <int64_t>hc_u64(value.ptr + 1)
+        if deadline < FIELD_DEADLINE_MIN_MS:
+            return 0
+        soonest = min(soonest, deadline) if soonest else deadline
+        value.ptr += 9
+    return soonest if value.ptr == value.end else 0
+
+
+cdef bint skip_valid_items(PackedReader* value, int code) noexcept nogil:
+    """Advance past the items of an untrusted value. Return False if they are invalid."""
+    cdef Argument each
+    cdef uint32_t index, count = value.count
+    if not count or count > 2 * COMPACT_MAX_COUNT or (code >= ZSET_CODE and count & 1):
         return False
-    count = value.count
     for index in range(count):
         if value.end - value.ptr < 3:
             # An empty string takes only 2 bytes, but is rare enough to leave to Python.
@@ -146,10 +178,10 @@ cdef bint is_packed(const char* text, size_t size) noexcept nogil:
             continue
         if value.ptr[0] != BIN_8 and value.ptr[0] != BIN_16:
             return False
-        next_string(&value, &each)
+        next_string(value, &each)
         if value.ptr > value.end:
             return False
-    return value.ptr == value.end
+    return True
 
 
 # Large collections are serialized in the same format, with longer headers.

@@ -61,6 +61,12 @@ cdef class ReplicaSender:
             return False
         return size <= self.conn.max_payload[REPLICATE_DATA] and self.conn.can_request() and self.conn.outgoing.writable
 
+    cdef bint add_part(self, OutgoingDelta delta) except -1:
+        """Add a delta to the unit that is being built. Return False if that gets too large."""
+        self.deltas.append(delta)
+        self.deltas_size += NUMBERED_BYTES + PyBytes_GET_SIZE(delta.payload)
+        return len(self.deltas) <= UNIT_DELTAS_MAX_COUNT and self.deltas_size < <size_t>UNIT_BATCH_MAX_BYTES
+
     cdef int add_deltas(self, str store, list deltas, uint32_t commit_number) except -1:
         """Append the parts of a unit. They are in no window: if one fails, so does the commit."""
         cdef OutgoingDelta delta
@@ -170,9 +176,9 @@ cdef class ChangeSender:
         return True
 
     cdef bint send_dirty(self, ReplicationPlan plan, dict dirty, bint requests_acks) except -1:
-        retimed = [key for key, follows in dirty.items() if follows]
+        retimed = {key: follows for key, follows in dirty.items() if follows}
         # A revision needs a change with its own stamp (`hypercache.changes.journal`).
-        return (not retimed or min(dirty.values()) >= 0) and self.send(plan, list(dirty), retimed, requests_acks)
+        return (not retimed or min(retimed.values()) >= 0) and self.send(plan, list(dirty), retimed, requests_acks)
 
     cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""
@@ -183,21 +189,14 @@ cdef class ChangeSender:
                 return True
         return False
 
-    cpdef bint send(self, ReplicationPlan plan, list keys, list retimed, bint requests_acks=False) except -1:
+    cpdef bint send(self, ReplicationPlan plan, list keys, dict retimed, bint requests_acks=False) except -1:
         """Send each replica a unit with the current state of its keys. Return False if Python must send the keys instead.
 
-        ``retimed`` are the keys of which only the deadline has changed. With ``requests_acks``, an ack request follows each
-        unit in the same write.
+        ``retimed`` has the keys of which only the deadline has changed, each with the stamp that it had before. With
+        ``requests_acks``, an ack request follows each unit in the same write.
         """
         cdef Table table = plan.store.table
         cdef ReplicaSender sender
-        cdef Record* record
-        for key in retimed:
-            record = table.find(key)
-            if record != NULL and (record.value_size == OBJECT or value_size(record) >= RETIMED_VALUE_MAX_BYTES):
-                # A large value gets a delta without commands.
-                if content_size(record) < BATCHED_VALUE_MAX_BYTES or not has_chain(plan.store, table, key, record):
-                    return False
         if plan.store.conflict_resolver is not None:
             return False
         change = self.make_change(0, table.next_stamp(), plan.store.floor)
@@ -206,31 +205,37 @@ cdef class ChangeSender:
                 sender.keys = keys if plan.targets is None else []
                 sender.deltas, sender.deltas_size, sender.full_values = [], 0, []
                 begin_batch(&sender.batch, plan.store.name, UNIT_BATCH_MAX_BYTES)
-            return self.encode(plan, table, keys, change) and self.transmit(plan, table, change, requests_acks)
+            return self.encode(plan, table, keys, retimed, change) and self.transmit(plan, table, change, requests_acks)
         finally:
             for sender in plan.builders:
                 sender.keys = sender.deltas = sender.full_values = None
                 free_batch(&sender.batch)
                 memset(&sender.batch, 0, sizeof(RecordBatch))
 
-    cdef bint encode(self, ReplicationPlan plan, Table table, list keys, change) except -1:
+    cdef bint encode(self, ReplicationPlan plan, Table table, list keys, dict retimed, change) except -1:
         """Build the units. Return False if a key needs a message with its full value, or a unit gets too large."""
         cdef ReplicaSender sender = plan.builders[0]
         cdef bytes key
         for key in keys:
+            follows = retimed.get(key) if retimed else None
             if plan.targets is None:
-                if not self.add(sender, plan, table, key, change, len(keys)):
+                if not self.add(sender, plan, table, key, follows, change, len(keys)):
                     return False
                 continue
             for node in plan.targets[slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]:
                 sender = plan.senders.get(node)
                 if sender is not None:
-                    if not self.add(sender, plan, table, key, change, len(keys)):
+                    if not self.add(sender, plan, table, key, follows, change, len(keys)):
                         return False
                     sender.keys.append(key)
         return True
 
-    cdef inline bint add(self, ReplicaSender sender, ReplicationPlan plan, Table table, bytes key, change, size_t count) except -1:
+    cdef inline bint add(
+        self, ReplicaSender sender, ReplicationPlan plan, Table table, bytes key, follows, change, size_t count
+    ) except -1:
+        cdef Record* record = NULL if follows is None else table.find(key)
+        if record != NULL and content_size(record) >= RETIMED_VALUE_MAX_BYTES and not table.has_expired(record):
+            return sender.add_part(outgoing_delta(key, deadline_change(store_name_of(&sender.batch), table, record, follows)))
         if not encode_key(&sender.batch, plan.store, table, key, change, BATCHED_VALUE_MAX_BYTES, self.deletion_of):
             if not (encode_large_string(&sender.batch, plan.store, table, key, count) or self.add_other(sender, plan, table, key)):
                 return False
@@ -250,15 +255,13 @@ cdef class ChangeSender:
         for sender in plan.recipients if plan.targets is None else ():
             if sender is not builder and sender.versions.of(name, key) != base:
                 return False
-        if not base or len(builder.deltas) == UNIT_DELTAS_MAX_COUNT:
+        if not base:
             return False
-        delta = delta_since(plan.store, table, key, record, base)
+        delta = delta_since(plan.store, store_name_of(&builder.batch), table, key, record, base)
         if delta is None:
             builder.full_values.append((key, boxed_stamp(record_stamp(table, record))))
             return content_size(record) <= INLINE_MAX_BYTES and encode_full_value(&builder.batch, table, key, record)
-        builder.deltas.append(delta)
-        builder.deltas_size += NUMBERED_BYTES + PyBytes_GET_SIZE(delta.payload)
-        return builder.deltas_size < <size_t>UNIT_BATCH_MAX_BYTES
+        return builder.add_part(delta)
 
     cdef bint transmit(self, ReplicationPlan plan, Table table, change, bint requests_acks) except -1:
         """Send the units. Return False, with nothing sent, if a replica cannot take its unit now."""

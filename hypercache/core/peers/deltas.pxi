@@ -3,12 +3,15 @@
 #
 #   extension | flags 1 | number 4 | stamp 16 | 18, 5, 16 (the tagged field `follows`) | base stamp 16 |
 #   message   | APPLY + PART 1 | store size 1 | key size 4 | commands size 4 | ttl 8 | store | key | commands |
+#
+# A deadline change has the same frame, with the operation EXPIRE and no commands.
 
 cdef enum:
     DELTA_FLAGS = IS_NUMBERED | IS_STAMPED | HAS_TAGGED_FIELDS
-    DELTA_OPERATION = 0x84
-    # In the store log, a delta is no part of a unit.
-    LOGGED_DELTA_OPERATION = 0x04
+    EXPIRE_OPERATION = 3
+    APPLY_OPERATION = 4
+    # The flag of the operation. A delta in the store log lacks it.
+    UNIT_PART = 0x80
     STAMP_BYTES = 16
     FOLLOWS_HEAD_BYTES = 3
     # Python sends and applies a unit with more deltas.
@@ -27,22 +30,27 @@ cdef class OutgoingDelta:
     cdef bytes payload
 
 
-cdef OutgoingDelta delta_since(store, Table table, bytes key, Record* record, base):
-    """Return the delta from the stamp ``base`` to a record. Return None if it is not logged, or the full value is better."""
+cdef OutgoingDelta outgoing_delta(bytes key, IncomingDelta fields):
     cdef OutgoingDelta delta = OutgoingDelta()
+    delta.key, delta.stamp = key, boxed_stamp(fields.stamp)
+    delta.payload = PyBytes_FromStringAndSize(NULL, delta_size(&fields))
+    write_delta(&fields, UNIT_PART, <uint8_t*>PyBytes_AS_STRING(delta.payload))
+    return delta
+
+
+cdef OutgoingDelta delta_since(store, Argument name, Table table, bytes key, Record* record, base):
+    """Return the delta from the stamp ``base`` to a record. Return None if it is not logged, or the full value is better."""
     cdef Chain chain = operation_log_of(store).chain_to(key, record_stamp(table, record))
     cdef Py_ssize_t index = -1 if chain is None else chain.index_of(unboxed_stamp(base))
-    cdef bytes name = store.name.encode()
-    cdef IncomingDelta fields
-    if index < 0:
+    if index < 0 or chain.commands_of(index, chain.count).size >= content_size(record) // 2:
         return None
-    fields = chain_delta(chain, index, chain.count, Argument(<const char*>name, len(name)), deadline_of(record))
-    if fields.commands.size >= content_size(record) // 2:
-        return None
-    delta.key, delta.stamp = key, boxed_stamp(chain.stamp)
-    delta.payload = PyBytes_FromStringAndSize(NULL, delta_size(&fields))
-    write_delta(&fields, DELTA_OPERATION, <uint8_t*>PyBytes_AS_STRING(delta.payload))
-    return delta
+    return outgoing_delta(key, chain_delta(chain, index, chain.count, name, deadline_of(record)))
+
+
+cdef IncomingDelta deadline_change(Argument store, Table table, Record* record, follows) except *:
+    """Return the delta for a record of which only the deadline has changed since the stamp ``follows``."""
+    cdef Argument key = Argument(key_ptr(record), key_size(record)), no_commands = Argument(key.ptr, 0)
+    return IncomingDelta(store, key, no_commands, record_stamp(table, record), unboxed_stamp(follows), deadline_of(record), True)
 
 
 cdef inline size_t content_size(Record* record) noexcept:
@@ -53,7 +61,8 @@ cdef inline size_t content_size(Record* record) noexcept:
 cdef inline IncomingDelta chain_delta(Chain chain, size_t index, size_t end, Argument store, int64_t deadline) noexcept:
     """Return the delta for a range of a chain's steps."""
     cdef Argument key = Argument(PyBytes_AS_STRING(chain.key), PyBytes_GET_SIZE(chain.key))
-    return IncomingDelta(store, key, chain.commands_of(index, end), chain.stamp_after(end - 1), chain.step(index).base, deadline)
+    cdef Argument commands = chain.commands_of(index, end)
+    return IncomingDelta(store, key, commands, chain.stamp_after(end - 1), chain.step(index).base, deadline, False)
 
 
 cdef inline size_t delta_size(IncomingDelta* delta) noexcept:
@@ -61,7 +70,7 @@ cdef inline size_t delta_size(IncomingDelta* delta) noexcept:
     return 2 * STAMP_BYTES + FOLLOWS_HEAD_BYTES + REPLICATE_HEAD_BYTES + delta.store.size + delta.key.size + delta.commands.size
 
 
-cdef void write_delta(IncomingDelta* delta, uint8_t operation, uint8_t* ptr) noexcept:
+cdef void write_delta(IncomingDelta* delta, uint8_t flag, uint8_t* ptr) noexcept:
     """Write the `delta_size` bytes of a delta."""
     hc_put64(ptr, delta.stamp.clock)
     hc_put64(ptr + 8, delta.stamp.origin)
@@ -70,7 +79,7 @@ cdef void write_delta(IncomingDelta* delta, uint8_t operation, uint8_t* ptr) noe
     hc_put64(ptr, delta.base.clock)
     hc_put64(ptr + 8, delta.base.origin)
     ptr += STAMP_BYTES
-    ptr[0], ptr[1] = operation, <uint8_t>delta.store.size
+    ptr[0], ptr[1] = flag | (EXPIRE_OPERATION if delta.is_deadline_change else APPLY_OPERATION), <uint8_t>delta.store.size
     hc_put32(ptr + 2, <uint32_t>delta.key.size)
     hc_put32(ptr + 6, <uint32_t>delta.commands.size)
     hc_put64(ptr + 10, ttl_ns(delta.deadline, delta.stamp.clock))
@@ -80,14 +89,17 @@ cdef void write_delta(IncomingDelta* delta, uint8_t operation, uint8_t* ptr) noe
     memcpy(ptr + delta.store.size + delta.key.size, delta.commands.ptr, delta.commands.size)
 
 
-cdef bint parse_delta(const uint8_t* ptr, size_t size, Stamp stamp, uint8_t operation, IncomingDelta* delta) noexcept:
-    """Parse a payload after its stamp. Return False unless it is a delta with this operation."""
+cdef bint parse_delta(const uint8_t* ptr, size_t size, Stamp stamp, uint8_t flag, IncomingDelta* delta) noexcept:
+    """Parse a payload after its stamp. Return False unless it is a delta whose operation has this flag."""
     cdef size_t head = FOLLOWS_HEAD_BYTES + STAMP_BYTES + REPLICATE_HEAD_BYTES
     if size < head or memcmp(ptr, FOLLOWS_HEAD, FOLLOWS_HEAD_BYTES):
         return False
     delta.stamp, delta.base = stamp, Stamp(hc_u64(ptr + FOLLOWS_HEAD_BYTES), hc_u64(ptr + FOLLOWS_HEAD_BYTES + 8))
     ptr += FOLLOWS_HEAD_BYTES + STAMP_BYTES
-    if ptr[0] != operation or size != head + ptr[1] + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6):
+    delta.is_deadline_change = ptr[0] == flag | EXPIRE_OPERATION and not hc_u32(ptr + 6)
+    if not (delta.is_deadline_change or ptr[0] == flag | APPLY_OPERATION):
+        return False
+    if size != head + ptr[1] + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6):
         return False
     delta.store = Argument(<const char*>ptr + REPLICATE_HEAD_BYTES, ptr[1])
     delta.key = Argument(delta.store.ptr + delta.store.size, hc_u32(ptr + 2))
@@ -99,7 +111,7 @@ cdef bint parse_delta(const uint8_t* ptr, size_t size, Stamp stamp, uint8_t oper
 cdef inline bint read_delta(Frame* frame, IncomingDelta* delta) noexcept:
     """Parse a frame. Return False unless it is a delta that is part of a unit."""
     cdef Stamp stamp = Stamp(frame.hlc, frame.origin)
-    return frame.flags == DELTA_FLAGS and parse_delta(frame.body, frame.size, stamp, DELTA_OPERATION, delta)
+    return frame.flags == DELTA_FLAGS and parse_delta(frame.body, frame.size, stamp, UNIT_PART, delta)
 
 
 cdef bint handle_unit_with_deltas(PeerConnection conn, Frame* first) except -1:

@@ -80,6 +80,10 @@ cdef int begin_batch(RecordBatch* batch, str name, Py_ssize_t maximum) except -1
     return begin_batch_header(&batch.head, name.encode())
 
 
+cdef inline Argument store_name_of(RecordBatch* batch) noexcept:
+    return Argument(batch.head.ptr + BATCH_HEAD_BYTES, batch.head.size - BATCH_HEAD_BYTES)
+
+
 cdef inline bint is_batch_full(RecordBatch* batch) noexcept:
     return <Py_ssize_t>(batch.head.size + batch.deletions.size + batch.records.size) >= batch.maximum
 

@@ -1,8 +1,8 @@
 # On-disk format of records: ReplicateData frames of version 0x02, with a LogBatch frame after each batch.
 #
 # `hypercache.persistence` is the reference implementation. This file handles the common cases: setting a string or a packed
-# collection, deleting a key, and deltas (`peers/deltas.pxi`). It stops at any other frame and at any damage, which Python then
-# handles or reports.
+# collection, deleting a key, deltas and deadline changes (`peers/deltas.pxi`). It stops at any other frame and at any damage, which
+# Python then handles or reports.
 #
 # Numbers are big-endian; sizes are in bytes:
 #
@@ -13,7 +13,7 @@
 from cpython.memoryview cimport PyMemoryView_FromMemory
 from cpython.buffer cimport PyBUF_READ
 
-from hypercache.limits import PERSIST_PART_BYTES
+from hypercache.limits import PERSIST_DEADLINE_ONLY_MIN_BYTES, PERSIST_PART_BYTES
 from hypercache.core.checksum import crc32_of_long
 
 cdef extern from *:
@@ -89,6 +89,7 @@ cdef enum:
     NOT_NEWER = 2
 
 cdef size_t LOG_VALUE_MAX_BYTES = PERSIST_PART_BYTES
+cdef size_t LOG_RETIMED_MAX_BYTES = PERSIST_DEADLINE_ONLY_MIN_BYTES
 cdef int64_t TTL_MAX_NS = 0x7FFFFFFFFFFFFFFF
 
 
@@ -183,38 +184,71 @@ cdef bint add_deletion_frame(FrameWriter* frames, store, Table table, bytes key)
     return True
 
 
+cdef bint add_stream_frame(FrameWriter* frames, Record* record, uint64_t own) except -1:
+    """Append the frame of an object. Return False unless it is a small stream without tags."""
+    cdef bytes value
+    cdef uint8_t* ptr
+    if type(value_of(record)) is not Stream or content_size(record) >= DELTA_VALUE_BYTES or tags_of(record).size:
+        return False
+    value = bytes(serialized(value_of(record)))
+    ptr = begin_record(
+        frames, SET_TYPED_RECORD, Stamp(record.clock, origin_of(record, own)), key_size(record), len(value), deadline_of(record)
+    )
+    memcpy(ptr + RECORD_HEAD_BYTES + frames.store_size, key_ptr(record), key_size(record))
+    memcpy(ptr + RECORD_HEAD_BYTES + frames.store_size + key_size(record), PyBytes_AS_STRING(value), len(value))
+    end_frame(ptr)
+    return True
+
+
+cdef int add_delta_frame(FrameWriter* frames, IncomingDelta delta) except -1:
+    cdef uint8_t* ptr = begin_frame(frames, DELTA_FLAGS, NUMBERED_BYTES + delta_size(&delta))
+    write_delta(&delta, 0, ptr + NUMBERED_BYTES)
+    return end_frame(ptr)
+
+
 cdef bint add_delta_frames(FrameWriter* frames, store, Chain chain, Record* record, logged) except -1:
     """Append the steps since a large value's logged version. Return False if those are unknown, or the full value is shorter."""
     cdef OperationLog log = operation_log_of(store)
     cdef Py_ssize_t index = chain.index_of(unboxed_stamp(logged.of(store.name, chain.key)))
     cdef size_t end
-    cdef IncomingDelta delta
-    cdef uint8_t* ptr
     if index < 0 or chain.commands_of(index, chain.count).size >= content_size(record):
         return False
     while <size_t>index < chain.count:
         end = log.merged_end(chain, index)
-        delta = chain_delta(chain, index, end, Argument(frames.store, frames.store_size), deadline_of(record))
-        ptr = begin_frame(frames, DELTA_FLAGS, NUMBERED_BYTES + delta_size(&delta))
-        write_delta(&delta, LOGGED_DELTA_OPERATION, ptr + NUMBERED_BYTES)
-        end_frame(ptr)
+        add_delta_frame(frames, chain_delta(chain, index, end, Argument(frames.store, frames.store_size), deadline_of(record)))
         index = end
-    logged.record_sent(store.name, chain.key, boxed_stamp(chain.stamp), is_full_value=True)
     return True
 
 
-cdef bint add_key_frames(FrameWriter* frames, store, Table table, OperationLog log, bytes key, logged) except -1:
-    """Append a changed key's record, deltas or tombstone. Return False if Python must encode it."""
+cdef bint add_key_frames(FrameWriter* frames, store, Table table, bytes key, follows, logged, list bases) except -1:
+    """Append a changed key's record, deltas or tombstone. Return False if Python must encode it.
+
+    ``follows`` is the stamp before a change of only the deadline, otherwise 0. ``bases`` gets the key and its stamp if later deltas
+    may build on this version.
+    """
     cdef Record* record = table.find(key)
     cdef Chain chain
     if record == NULL:
         return add_deletion_frame(frames, store, table, key)
     if table.has_expired(record):
         return False
-    chain = log.chain_to(key, record_stamp(table, record)) if log.used_bytes else None
-    if chain is None:
-        return add_frame(frames, record, table.own)
-    return logged is not None and add_delta_frames(frames, store, chain, record, logged)
+    chain = operation_log_of(store).chain_to(key, record_stamp(table, record))
+    # A flush may have removed the base of a deadline change, but not its result.
+    if follows and follows > store.floor and content_size(record) > LOG_RETIMED_MAX_BYTES:
+        add_delta_frame(frames, deadline_change(Argument(frames.store, frames.store_size), table, record, follows))
+    elif chain is None:
+        return add_stream_frame(frames, record, table.own) if record.value_size == OBJECT else add_frame(frames, record, table.own)
+    elif logged is None or not add_delta_frames(frames, store, chain, record, logged):
+        return False
+    if chain is not None or content_size(record) >= DELTA_VALUE_BYTES:
+        bases.append((key, boxed_stamp(record_stamp(table, record))))
+    return True
+
+
+cdef int record_bases(store, list bases, logged) except -1:
+    for key, stamp in bases:
+        logged.record_sent(store.name, key, stamp, is_full_value=True)
+    return 0
 
 
 cdef int begin_frames(FrameWriter* frames, bytes store, uint32_t count, Py_ssize_t maximum) except -1:
@@ -274,7 +308,7 @@ def frames_of_keys(store, bytes name not None, uint32_t count, Py_ssize_t maximu
     """
     cdef FrameWriter frames
     cdef Table table = <Table?>store.table
-    cdef OperationLog log = operation_log_of(store)
+    cdef list bases = []
     cdef bytes key
     cdef object change, last = None
     cdef bint whole = False
@@ -289,10 +323,35 @@ def frames_of_keys(store, bytes name not None, uint32_t count, Py_ssize_t maximu
             if change is not last:
                 last = change
                 whole = not change.follows
-            if not (whole and add_key_frames(&frames, store, table, log, key, logged)):
+            if not (whole and add_key_frames(&frames, store, table, key, 0, logged, bases)):
                 break
             left = None
+        record_bases(store, bases, logged)
         return PyBytes_FromStringAndSize(frames.out.ptr, frames.out.size), frames.count - count, left
+    finally:
+        free(frames.out.ptr)
+
+
+def frames_of_journals(store, bytes name not None, logged not None):
+    """Encode the current records of all keys in a store's journals, as one batch. The arguments are as for `frames_of_keys`.
+
+    Return None, with ``logged`` unchanged, if Python must encode one of them.
+    """
+    cdef FrameWriter frames
+    cdef Table table = <Table?>store.table
+    cdef dict dirty = table.dirty or {}, received = table.received or {}
+    cdef list bases = []
+    begin_frames(&frames, name, 0, 0)
+    try:
+        for key, follows in dirty.items():
+            if follows < 0 or not (key in received or add_key_frames(&frames, store, table, key, follows, logged, bases)):
+                return None
+        for key in received:
+            if not add_key_frames(&frames, store, table, key, 0, logged, bases):
+                return None
+        batch = PyBytes_FromStringAndSize(frames.out.ptr, frames.out.size)
+        record_bases(store, bases, logged)
+        return batch
     finally:
         free(frames.out.ptr)
 
@@ -384,7 +443,7 @@ def load_records(dict stores not None, bytes data not None, size_t pos, size_t s
             if key_bytes > KEY_MAX_BYTES or RECORD_HEAD_BYTES + frame[22] + key_bytes + value_bytes != length:
                 break
             name = Argument(<const char*>frame + RECORD_HEAD_BYTES, frame[22])
-        elif frame[0] == DELTA_FLAGS and parse_delta(frame + 21, length - 21, stamp, LOGGED_DELTA_OPERATION, &delta):
+        elif frame[0] == DELTA_FLAGS and parse_delta(frame + 21, length - 21, stamp, 0, &delta):
             name = delta.store
         else:
             break
@@ -494,6 +553,8 @@ cdef class RecordApplier:
                 key, size, value.ptr, value.size, kind, deadline, clock, origin, slot, hashed, &tags if tags.size else NULL, False
             )
             discard_tombstone(table, slot, key, size)
+            if kind and value.ptr[0] == EXPIRING_CODE:
+                self.store.watch_deadline(PyBytes_FromStringAndSize(key, size), soonest_in_packed(value.ptr, value.size))
             return APPLIED
         table.end_lease(key, size, slot)
         if record != NULL:

@@ -26,6 +26,8 @@ cdef struct IncomingDelta:
     Argument store, key, commands
     Stamp stamp, base
     int64_t deadline
+    # Whether it is an EXPIRE record, which has no commands and fits a value of any size.
+    bint is_deadline_change
 
 cdef struct ChainStep:
     Stamp base

@@ -141,4 +141,4 @@ cdef bint parse_typed(Argument* value, Argument* tags, uint32_t* kind) noexcept 
             head += 1
         value.ptr += head
         value.size -= head
-    return not kind[0] or is_packed(value.ptr, value.size)
+    return not kind[0] or is_packed(value.ptr, value.size) or soonest_in_packed(value.ptr, value.size) != 0

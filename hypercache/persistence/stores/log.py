@@ -18,8 +18,14 @@ from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
 from hypercache.levels import QUORUM
-from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_BATCH_BYTES, PERSIST_RETRY_SECONDS, PERSIST_SYNC_SECONDS
-from hypercache.persistence.stores.records import Batch
+from hypercache.limits import (
+    DELTA_VALUE_MIN_BYTES,
+    PERSIST_BATCH_BYTES,
+    PERSIST_DEADLINE_ONLY_MIN_BYTES,
+    PERSIST_RETRY_SECONDS,
+    PERSIST_SYNC_SECONDS,
+)
+from hypercache.persistence.stores.records import Batch, batch_of_journals
 from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
 
 if TYPE_CHECKING:
@@ -35,9 +41,6 @@ if TYPE_CHECKING:
 _log = Logger()
 NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is full: this command may not be durable"
 """Error reply for a write that has run in memory. It reaches the disk once there is space, if the node survives."""
-
-_TTL_ONLY_MIN_BYTES: Final = 1024
-"""For values above this size, a TTL change is logged without the value."""
 
 
 class _Pending:
@@ -130,6 +133,16 @@ class StoreLog(Sink):
     def correcting(self, store: Store, limit: int) -> None:
         """Queue a clock correction, so that records with future stamps do not win over those written from now on."""
         self._pending_of(store).corrected = limit
+
+    def read_journals(self, store: Store) -> bool:
+        """Write the journaled keys at once if nothing else is due and the compiled core can encode them."""
+        if self.unwritten or self._fsync == ALWAYS or store.created > self._latest.get(store.name, 0):
+            return False
+        batch = batch_of_journals(store, self._acknowledged)
+        if batch:
+            self._batch = batch
+            self._write(batch)
+        return batch is not None
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Queue locally changed keys."""
@@ -471,7 +484,7 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
         # A merged delta applies only to its base, so every logged version that a chain passes through must be recorded.
         large = record.size >= DELTA_VALUE_MIN_BYTES or store.operation_log.leads_to(key, stamp)
         # A flush may have removed the base of a deadline change, but not its result.
-        if change.follows > store.floor and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
+        if change.follows > store.floor and change.stamp == stamp and record.size > PERSIST_DEADLINE_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
         elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
             batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))

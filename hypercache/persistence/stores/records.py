@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from hypercache.store.table import Frozen, Row
 
 if COMPILED:
-    from hypercache.core._compiled import frames_of_copy, frames_of_keys
+    from hypercache.core._compiled import frames_of_copy, frames_of_journals, frames_of_keys
 
 FORMAT: Final = 1
 SEGMENT: Final = 1
@@ -191,6 +191,11 @@ class Batch:
         for offset in range(0, size, PERSIST_PART_BYTES):
             part = replace(message, value=view[offset : offset + PERSIST_PART_BYTES])
             self._add_extended(part, stamp, More(vector, part=Part(first, offset, size)))
+
+
+def batch_of_journals(store: Store, logged: AcknowledgedStamps) -> bytes | None:
+    """Return the batch for the keys in a store's journals, or None if it takes a `Batch`. ``logged`` is as for `put_changed`."""
+    return frames_of_journals(store, store.name.encode(), logged) if COMPILED and not store.has_vectors else None
 
 
 def begun_in(value: bytes) -> int | None:

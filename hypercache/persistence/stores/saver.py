@@ -112,6 +112,13 @@ class Saver(Sink):
 
     # Sink
 
+    def read_journals(self, store: Store) -> bool:
+        """Count local and replicated changes."""
+        if self._waits_for_script:
+            return False
+        self.changes += len(store.dirty or ()) + len(store.received or ())
+        return True
+
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Count local changes."""
         self.changes += len(whole) + len(deadlines)

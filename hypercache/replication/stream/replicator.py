@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -12,7 +13,7 @@ from zope.interface import implementer
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of
-from hypercache.changes.outbox import Change, KeyBatch
+from hypercache.changes.outbox import Change, KeyBatch, Outbox
 from hypercache.changes.position import StreamPosition
 from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
@@ -697,13 +698,15 @@ class RingReplicator(Sink):
             store.observe(stamp)
 
 
-def _joined(collected: Sequence[_Collected]) -> tuple[list[bytes], list[bytes]]:
-    """Return all keys of some changes, and those of them that have a change of only the deadline."""
+def _joined(collected: Sequence[_Collected]) -> tuple[list[bytes], dict[bytes, int]]:
+    """Return all keys of a store's changes, and the former stamps of those of which only the deadline has changed."""
     if len(collected) == 1 and not collected[0][2]:
-        return list(collected[0][1]), []
-    whole = {key: None for _, keys, _ in collected for key in keys}
-    retimed = {key: None for _, _, keys in collected for key in keys if key not in whole}
-    return [*whole, *retimed], list(retimed)
+        return list(collected[0][1]), {}
+    outbox: Outbox[None] = Outbox(sys.maxsize)
+    for _, whole, deadlines in collected:
+        outbox.add(None, whole, deadlines)
+    changes, stamp_of = outbox.pop_group()[1], collected[0][0].table.stamp_of
+    return list(changes), {key: each.follows for key, each in changes.items() if each.follows and each.stamp == stamp_of(key)}
 
 
 def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> Mapping[Replicas, Mapping[bytes, Change]]:

@@ -10,6 +10,7 @@ import pytest
 from hypercache.changes.dispatcher import Sink
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.store import Store
 from hypercache.wire.extension import Trace
 from hypercache.wire.messages import ReplicateData
 from tests.replication.test_ring import KEYS, ReplicaRing
@@ -89,11 +90,50 @@ def test_large_batch_is_one_message(net: Network) -> None:
     cluster.assert_same()
 
 
-def test_new_deadline_of_a_small_value_is_sent_by_the_core(net: Network) -> None:
-    cluster = Steady(net)
-    cluster.store.set_deadline(cluster.keys[0], cluster.writer.now_ms() + 60_000)
-    assert cluster.told()
+@pytest.mark.parametrize("size", [1, 2000, DELTA_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES])
+@pytest.mark.parametrize("replicas", [2, 3])
+@pytest.mark.parametrize("is_dispatched", [False, True])
+def test_the_core_sends_and_applies_a_new_deadline_without_a_large_value(
+    net: Network, size: int, replicas: int, is_dispatched: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Steady(net, 3, replicas)
+    key, changes = cluster.keys[0], cluster.writer.replication.changes
+    cluster.store.put(key, bytes(size))
     cluster.assert_same()
+    net.clock.advance(0)
+    feeds = cluster.writer.replicator.feeds.values()
+    monkeypatch.setattr(Store, "apply_deadline", lambda *_, **__: pytest.fail("Python applied it"))
+    for node in cluster.nodes:
+        node.applier.replay = lambda *_: pytest.fail("it has no commands")
+    for feed in feeds:
+        monkeypatch.setattr(feed, "changed", lambda *_: pytest.fail("the key went to the feed"))
+    for deadline in (cluster.writer.now_ms() + 60_000, 0):
+        for each in (cluster.writer.now_ms() + 30_000, deadline):
+            cluster.store.set_deadline(key, each)
+            if is_dispatched:
+                changes.drain()
+        cluster.writer.replicator.on_iteration_end() if is_dispatched else cluster.told()
+        assert 0 < max(feed.window.size for feed in feeds) < 300
+        cluster.assert_same()
+        net.clock.advance(0)
+    assert not any(feed.failures for feed in feeds)
+
+
+@pytest.mark.parametrize("change", ["write", "other base"])
+def test_a_new_deadline_needs_the_value_unless_the_replica_has_its_base(net: Network, change: str) -> None:
+    cluster = Steady(net)
+    key, replica = cluster.keys[0], cluster.reader.store()
+    cluster.store.put(key, b"a" * 2000)
+    cluster.assert_same()
+    net.clock.advance(0)
+    if change == "write":
+        cluster.store.put(key, b"b" * 2000)
+        cluster.writer.replication.changes.drain()
+    else:
+        replica.table.put(key, b"older", 0, replica.table.stamp_of(key) - 1)
+    cluster.store.set_deadline(key, cluster.writer.now_ms() + 60_000)
+    cluster.assert_same()
+    assert cluster.feed.failures == (change == "other base")
 
 
 @pytest.mark.parametrize("replicas", [2, 3])
@@ -105,7 +145,7 @@ def test_large_strings_are_sent_by_the_core(net: Network, replicas: int) -> None
     cluster.assert_same()
 
 
-@pytest.mark.parametrize("change", ["value", "delta", "deadline"])
+@pytest.mark.parametrize("change", ["value", "delta"])
 def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, change: str) -> None:
     cluster = Steady(net)
     long, short = cluster.keys[:2]
@@ -115,9 +155,6 @@ def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, chan
         before_append = cluster.store.table.stamp_of(long)
         cluster.store.put(long, bytes(DELTA_VALUE_MIN_BYTES) + b"!")
         cluster.store.operation_log.note(long, before_append, cluster.store.table.stamp_of(long), (b"APPEND", long, b"!"))
-    if change == "deadline":
-        cluster.assert_same()
-        cluster.store.set_deadline(long, cluster.writer.now_ms() + 60_000)
     cluster.store.put(short, b"v")
     before = dict(cluster.store.dirty)
     assert not cluster.told()
