@@ -37,6 +37,8 @@ _REPLICATION_IDLE_SECONDS: Final = 0.004
 _QUICK_SHARE: Final = 10
 _WORST_COUNT: Final = 12
 _WORST_RATIO: Final = 3.0
+_DATABASE: Final = 5
+"""The store of a variation. A numbered store has the same primary as the default store."""
 
 # The label, the deployment, and the target for the geometric mean.
 _SETUPS: Final = {"one": ("one node", Setup(), 1.0), "three": ("three nodes", Setup(3, sharding="off", log=True), 1.3)}
@@ -94,8 +96,8 @@ class _System:
         before = {parameter: self._client.config_get(parameter)[parameter] for parameter in variation.settings}
         login = [variation.login] if variation.login else []
         if variation.store and self.is_ours:
-            self._client.execute_command("HYPERCACHE.STORE", "CREATE", name, *variation.store.split())
-            login.append(f"SELECT {name}")
+            self._client.execute_command("HYPERCACHE.STORE", "CREATE", f"db{_DATABASE}", *variation.store.split())
+            login.append(f"SELECT {_DATABASE}")
         self._configure(variation.settings)
         self._access = load.Access(plain.tls, ";".join(login))
         with Audience(self._servers[0], variation.bystanders):
