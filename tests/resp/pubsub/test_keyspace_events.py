@@ -40,6 +40,7 @@ class Listener(EngineClient):
         ("set a 1; getex a ex 5; getex a persist; getdel a; getdel a", "set a expire a persist a del a"),
         ("hset a f 1; hdel a f", "hset a hdel a del a"),
         ("rpush a 1 2; lpop a; rpop a", "rpush a lpop a rpop a del a"),
+        ("rpush a 1; lmove a a left right; rpoplpush a a", "rpush a rpush a lpop a lpush a rpop a"),
         ("zadd a 1 m; zadd a 1 m; zrem a m", "zadd a zrem a del a"),
     ],
 )

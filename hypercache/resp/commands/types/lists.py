@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_float, parse_int
+from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulks, integer, nil, null_array
 from hypercache.resp.table import Blocks, Command, CommandFunction, command
 from hypercache.resp.typed import changed, look_up, own
@@ -384,6 +385,7 @@ def _move(session: Session, source: bytes, target: bytes, *, from_left: bool, to
         value.push(value.take(1, left=from_left), left=to_left)
         sides = b"LEFT" if from_left else b"RIGHT", b"LEFT" if to_left else b"RIGHT"
         changed(session, source, value, "l", "lpush" if to_left else "rpush", [b"lmove", source, source, *sides])
+        notify(session, "l", "lpop" if from_left else "rpop", source)
         return bulk(element)
     _pop_from(session, source, value, 1, left=from_left)
     if other is None:
