@@ -572,6 +572,23 @@ def test_pending_hint_does_not_delete_a_key_that_was_handed_off(net: Network) ->
     assert replica.store().get(key) == b"v"
 
 
+def test_pending_hint_does_not_delete_a_key_whose_slot_is_returning(net: Network) -> None:
+    cluster = ReplicaRing(net, 3, 3)
+    key = next(key for key in KEYS if cluster.primary(key) is cluster.nodes[0])
+    primary, replica, third = cluster.holders(key)
+    cluster.away(replica)
+    primary.store().put(key, b"v")
+    net.until(lambda: third.store().get(key) == b"v")
+    # The slot has left the primary and is assigned to it again. Its records have not arrived yet.
+    cluster.ring.become(cluster.nodes, live=[primary, third])
+    primary.replication.changes.drop_slot(primary.store(), slot_of(key))
+    feed = primary.replicator.feeds[replica.identity.node_id]
+    assert (feed.waiting, feed.recipient.needs_key("default", key)) == (1, False)
+    cluster.back()
+    net.run(1)
+    assert not any(node.store().tombstone(key) for node in cluster.nodes)
+
+
 def test_member_that_never_saw_a_key_gets_its_tombstone(net: Network) -> None:
     cluster = ReplicaRing(net, 3, 3, outbox=5)
     away = cluster.nodes[2]

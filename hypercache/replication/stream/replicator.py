@@ -147,6 +147,8 @@ class RingReplicator(Sink):
         self._replicas = replicas
         self._skew_max_ms = skew_max_ms
         self._peers: dict[int, PeerFeed] = {}
+        # The members whose queued keys may be missing here because this node has dropped their slot.
+        self._queued_before_drop: set[int] = set()
         self._retry: Any = None
         self.progress = Waiters(clock)
         self._active = False
@@ -549,6 +551,14 @@ class RingReplicator(Sink):
         self.position.last = self.position.covering = position + 1
         return position + 1, self._settled_position
 
+    def dropped(self, store: Store) -> None:
+        """Note the members that have keys queued under an earlier ring (`Sink`)."""
+        self._queued_before_drop = {node_id for node_id, peer in self._peers.items() if peer.feed.checks_keys}
+
+    def has_dropped_queued_keys(self, node_id: int) -> bool:
+        """Return whether this node has dropped a slot since keys were queued for a member."""
+        return node_id in self._queued_before_drop
+
     def flushing(self, store: Store) -> None:
         """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
         self._queue_collected()
@@ -611,6 +621,7 @@ class RingReplicator(Sink):
                 more |= peer.send(stores, now_ms, positions)
             elif feed.checks_keys and feed.is_in_sync:
                 feed.checks_keys = False
+                self._queued_before_drop.discard(peer.node_id)
             if isinstance(feed, UnitFeed):
                 more |= feed.resume_units()
             if feed.retry_at_ms:
@@ -737,8 +748,9 @@ class _RingMember:
         slot = slot_of(key)
         if self._node_id not in view.targets(slot, count):
             return False
-        # A key that is missing because this node dropped its slot must not be replicated as a deletion.
-        return view.holds(slot, count) or source.record(key) is not None or bool(source.tombstone(key))
+        # A key that is missing because this node dropped its slot must not be replicated as a deletion, even if the slot is back.
+        is_complete = view.holds(slot, count) and not self._replicator.has_dropped_queued_keys(self._node_id)
+        return is_complete or source.record(key) is not None or bool(source.tombstone(key))
 
     def needs_whole_units(self) -> bool:
         link = self._replicator.link_to(self._node_id)
