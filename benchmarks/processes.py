@@ -33,8 +33,11 @@ _READY = re.compile(r"ready: resp \S+:(\d+), cluster \S+?(?::(\d+))?,")
 class Server:
     """A running server, with its client port and, for a node, its cluster port."""
 
-    def __init__(self, name: str, process: subprocess.Popen[bytes], port: int, cluster_port: int = 0) -> None:
+    def __init__(
+        self, name: str, process: subprocess.Popen[bytes], port: int, cluster_port: int = 0, log: Path = Path(os.devnull)
+    ) -> None:
         self.name = name
+        self.log = log  # its standard output and error
         self.port = port
         self.cluster_port = cluster_port
         self.pid = process.pid
@@ -91,7 +94,7 @@ def redis_server(*options: str, program: str = REDIS_PROGRAM, tls: bool = False,
             wait_for(lambda: process.poll() is not None or answers(port), program)
             if process.poll() is not None:
                 raise SystemExit(f"{program} did not start: {log.read_text().strip()}")
-            yield Server("redis-server", process, port)
+            yield Server("redis-server", process, port, log=log)
 
 
 @contextlib.contextmanager
@@ -114,7 +117,7 @@ def node(*options: str, twistd: str = TWISTD) -> Iterator[Server]:
             wait_for(lambda: _READY.search(log.read_text()), "the node")
             match = _READY.search(log.read_text())
             assert match
-            yield Server("hypercache", process, int(match[1]), int(match[2] or 0))
+            yield Server("hypercache", process, int(match[1]), int(match[2] or 0), log)
 
 
 @contextlib.contextmanager

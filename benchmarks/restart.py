@@ -1,7 +1,8 @@
-"""CPU time to replay a log of small changes to one key, beside Valkey's AOF. A lower ratio is better."""
+"""Time to replay a log of small changes to one key, beside Valkey's AOF, as each server reports it. A lower ratio is better."""
 
 from __future__ import annotations
 
+import re
 import tempfile
 from contextlib import contextmanager
 from statistics import median
@@ -23,10 +24,10 @@ if TYPE_CHECKING:
 
 ROUNDS_COUNT: Final = 3
 _COMMANDS_COUNT: Final = 1_000_000
-"""Enough that the variation of a node's start-up time is small in comparison."""
 _QUICK_SHARE: Final = 10
 _DEPTH: Final = 16
 _RATIO: Final = 3.0
+_LOADED: Final = re.compile(r"(?:loaded the stores: .* in|DB loaded from append only file:) ([0-9.]+) seconds")
 
 _REQUESTS: Final = {
     "list": "RPUSH one VALUE",
@@ -41,32 +42,33 @@ _REQUESTS: Final = {
 
 
 def run(rounds: int, quick: bool, only: Sequence[str] = ()) -> list[Row]:
-    """Return one row per type. The CPU time of a restart with an empty log is subtracted."""
+    """Return one row per type."""
     if unknown := set(only) - _REQUESTS.keys():
         raise click.UsageError(f"There is no part {', '.join(sorted(unknown))}, but: {', '.join(_REQUESTS)}.")
     systems, count = (OURS, next(iter(installed_peers()))), _COMMANDS_COUNT // (_QUICK_SHARE if quick else 1)
-    empty = _restart_seconds(systems, "PING", _DEPTH, rounds)
     rows = []
     for name in only or _REQUESTS:
-        seconds = _restart_seconds(systems, _REQUESTS[name], count, rounds)
-        ours, peer = (max(0.001, total - start_up) for total, start_up in zip(seconds, empty, strict=True))
+        ours, peer = _replay_seconds(systems, _REQUESTS[name], count, rounds)
         rows.append(Row(f"{name}: seconds to replay {count:,} commands", ours, peer, ours / peer, _RATIO, at_most=True))
     return rows
 
 
-def _restart_seconds(systems: Sequence[str], request: str, count: int, rounds: int) -> list[float]:
-    """Return each system's median CPU time from its start until it has loaded the log of some requests."""
+def _replay_seconds(systems: Sequence[str], request: str, count: int, rounds: int) -> list[float]:
+    """Return each system's median time to load the log of some requests."""
     with tempfile.TemporaryDirectory() as directory:
         for system in systems:
             with _loaded(system, directory) as server:
                 load.ask(server, request, count, depth=_DEPTH, connections=1)
-        runs = [[_start_seconds(system, directory) for system in systems] for _ in range(rounds)]
+        runs = [[_restart(system, directory) for system in systems] for _ in range(rounds)]
     return [median(each) for each in zip(*runs, strict=True)]
 
 
-def _start_seconds(system: str, directory: str) -> float:
-    with _loaded(system, directory) as server:
-        return server.cpu_seconds()
+def _restart(system: str, directory: str) -> float:
+    with _loaded(system, directory) as server, redis.Redis(port=server.port) as client:
+        found = _LOADED.search(server.log.read_text())
+        if found is None or not client.exists("one"):
+            raise SystemExit(f"{system} has not loaded its log")
+        return float(found[1])
 
 
 @contextmanager
@@ -78,5 +80,5 @@ def _loaded(system: str, directory: str) -> Iterator[Server]:
         options = ("--dir", directory, "--appendonly", "yes", "--auto-aof-rewrite-percentage", "0")
         running = redis_server(*options, program=installed_peers()[system])
     with running as server, redis.Redis(port=server.port) as client:
-        wait_for(lambda: not client.info("persistence")["loading"], system)  # type: ignore[index]
+        wait_for(lambda: not client.info("persistence")["loading"], system)
         yield server

@@ -271,7 +271,7 @@ class LocalPersistence:
 
     def _log_loaded(self, recovery: StoreRecovery) -> None:
         _log.info(
-            "loaded the stores: {records} records of {bytes} bytes in {seconds:.1f} seconds{cut}{orphans}{homeless}",
+            "loaded the stores: {records} records of {bytes} bytes in {seconds:.3f} seconds{cut}{orphans}{homeless}",
             records=recovery.records,
             bytes=recovery.bytes_total,
             seconds=self._load_seconds,
