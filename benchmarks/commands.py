@@ -37,8 +37,6 @@ _REPLICATION_IDLE_SECONDS: Final = 0.004
 _QUICK_SHARE: Final = 10
 _WORST_COUNT: Final = 12
 _WORST_RATIO: Final = 3.0
-_DATABASE: Final = 5
-"""The store of a variation. A numbered store has the same primary as the default store."""
 
 # The label, the deployment, and the target for the geometric mean.
 _SETUPS: Final = {"one": ("one node", Setup(), 1.0), "three": ("three nodes", Setup(3, sharding="off", log=True), 1.3)}
@@ -83,6 +81,7 @@ class _System:
 
     def __init__(self, name: str, setup: Setup, servers: list[Server], target: Server) -> None:
         self.is_ours = name in builds()
+        self._setup = setup
         self._servers = primary_first(setup, servers) if self.is_ours and setup.nodes > 1 else servers
         self._client = setup.client(self._servers[0])
         self._access = load.Access(setup.tls)
@@ -92,17 +91,19 @@ class _System:
     @contextmanager
     def under(self, name: str) -> Iterator[None]:
         """Apply a variation for the duration of the block."""
-        variation, plain = _VARIATIONS[name], self._access
+        variation, plain, servers = _VARIATIONS[name], self._access, self._servers
         before = {parameter: self._client.config_get(parameter)[parameter] for parameter in variation.settings}
         login = [variation.login] if variation.login else []
         if variation.store and self.is_ours:
-            self._client.execute_command("HYPERCACHE.STORE", "CREATE", f"db{_DATABASE}", *variation.store.split())
-            login.append(f"SELECT {_DATABASE}")
+            self._client.execute_command("HYPERCACHE.STORE", "CREATE", name, *variation.store.split())
+            login.append(f"SELECT {name}")
+            # A named store has a primary of its own.
+            self._servers = primary_first(self._setup, servers, name) if servers[1:] else servers
         self._configure(variation.settings)
         self._access = load.Access(plain.tls, ";".join(login))
         with Audience(self._servers[0], variation.bystanders):
             yield
-        self._access = plain
+        self._access, self._servers = plain, servers
         self._configure(before)
 
     def create(self, workload: Workload) -> None:

@@ -102,9 +102,10 @@ def running(setup: Setup, peers_max: int | None = None) -> Iterator[dict[str, li
         yield systems
 
 
-def primary_first(setup: Setup, nodes: list[Server]) -> list[Server]:
-    """Return our nodes, starting with the primary of the unsharded default store."""
-    primary = setup.client(nodes[0]).execute_command("CLUSTER", "SLOTS")[0][2][2]
+def primary_first(setup: Setup, nodes: list[Server], store: str = "0") -> list[Server]:
+    """Return our nodes, starting with the primary of an unsharded store."""
+    selected = setup.client(nodes[0]).pipeline(transaction=False).execute_command("SELECT", store)
+    primary = selected.execute_command("CLUSTER", "SLOTS").execute()[1][0][2][2]
     return sorted(nodes, key=lambda each: setup.client(each).execute_command("CLUSTER", "MYID") != primary)
 
 
