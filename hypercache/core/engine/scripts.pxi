@@ -225,6 +225,9 @@ cdef class LuaRuntime:
         cdef ScriptBatch batch = self.script_batch
         if running_state != &self.state or self.run is not None:
             return None
+        # The ACL log and CLIENT LIST may show it before it ends.
+        batch.caller.last_op = batch.requests[batch.done].op
+        batch.caller.session.last_command = batch.core.entries[batch.caller.last_op].name
         request = batch.caller.list_of(&batch.requests[batch.done])
         return self.script, batch.caller.session, request, self.reads_only, self.wrote
 

@@ -87,6 +87,18 @@ def test_acl_log_shows_the_denied_command_in_the_client_info() -> None:
     assert b" cmd=get " in rules(door, "log")
 
 
+def test_acl_log_shows_the_script_that_ran_a_denied_command() -> None:
+    door = Door(2)
+    rules(door, "setuser u on nopass +eval +ping allkeys")
+    door.clients[1].run("auth", "u", "x")
+    # The compiled core runs a script from its second call on.
+    for _ in range(2):
+        rules(door, "log reset")
+        door.clients[1].run("ping")
+        door.clients[1].run("eval", "redis.call('incr', 'k')", 0)
+        assert b" cmd=eval " in rules(door, "log")
+
+
 def test_nested_selector_is_refused() -> None:
     assert rules(Door(1), "setuser u (+ping (+del )").startswith(b"-ERR Error in ACL SETUSER modifier '(+ping (+del )'")
 
