@@ -99,8 +99,14 @@ async def three(nodes: Nodes, *overrides: str, tls: bool = True) -> list[LinkedN
         certificate = authority.node(node_id).settings() if authority is not None else None
         made.append(await nodes.start(node_id, *settings, *join, tls=certificate))
     await linked(*made)
-    # Wait until all nodes are in sync, so that only the test's messages are counted.
-    await until(lambda: all(len(node.replicator.feeds) == 2 and node.is_in_sync for node in made))
+
+    def is_settled(node: LinkedNode) -> bool:
+        # Two nodes may connect to each other at once, and then close one link.
+        has_final_links = node.has_linked(*made) and len(node.membership.links()[0].factory.links) == 2
+        # Until a node is in sync, it sends messages that the test would count.
+        return has_final_links and len(node.replicator.feeds) == 2 and node.is_in_sync
+
+    await until(lambda: all(map(is_settled, made)))
     return made
 
 
