@@ -1,4 +1,4 @@
-"""Time to replay a log of small changes to one key, beside Valkey's AOF, as each server reports it. A lower ratio is better."""
+"""Time to replay a log of small changes to one key, as each server reports it. Valkey uses an AOF. A lower ratio is better."""
 
 from __future__ import annotations
 
