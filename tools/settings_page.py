@@ -92,7 +92,7 @@ def page() -> str:
         for key, kind in get_type_hints(cls).items():
             name = f"{section}.{key}"
             shown = default(name, getattr(getattr(Settings(), section), key))
-            # The three TLS sections share the comments of cluster_tls.
+            # The TLS sections share the comments of cluster_tls.
             text = (said[name] or said.get(f"cluster_tls.{key}", "")) + reload_note(name)
             lines.append(f"| `{name}` | `{shown}` | {bounds(name, kind)} | {text.replace('|', chr(92) + '|')} |")
         lines.append("")
