@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+from itertools import takewhile
 from pathlib import Path
 
 import psutil
@@ -14,7 +15,8 @@ import pytest
 import redis
 
 from hypercache.cli.dev.cluster import LocalCluster
-from tests.conftest import PATIENCE_SECONDS, free_port, wait_until
+from hypercache.cli.dev.standby import LocalPair
+from tests.conftest import PATIENCE_SECONDS, free_port, program, wait_until
 
 pytestmark = pytest.mark.trial
 
@@ -71,6 +73,37 @@ def test_no_member_gets_the_cluster_port_of_a_worker(tmp_path):
     ports = [port for each in members for port in each.ports.values()]
     ports += [each.ports["cluster"] + number for each in members if each.role == "proxy" for number in (1, 2, 3)]
     assert len(set(ports)) == len(ports)
+
+
+def test_the_printed_drill_swaps_the_roles_and_back():
+    program("redis-cli", "redis-tools")
+    environment = os.environ | {"PATH": f"{Path(DEV[0]).parent}:{os.environ['PATH']}"}
+    with subprocess.Popen([*DEV[:2], "--port=0", "--nodes=1", "--standby", "--tls"], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            drill = [line for line in takewhile(lambda line: " ready: " not in line, process.stdout) if "  # " in line]
+            printed = subprocess.check_output(["sh", "-ec", "".join(drill)], env=environment, text=True, timeout=PATIENCE_SECONDS)
+        finally:
+            process.terminate()
+    assert printed.count("promoted dr") == 2
+    assert printed.endswith("hello, again\n")
+
+
+def test_a_pair_keeps_its_swapped_roles_across_runs_with_other_ports(tmp_path):
+    options = ("--nodes", 1, "--standby", "--dir", tmp_path, "--set=persistence.mode=log")
+    with dev(*options) as (_, cluster):
+        client(cluster["standby"], 0).execute_command("HYPERCACHE.REMOTE", "PROMOTE", "dr")
+    with dev(*options) as (_, cluster):
+        client(cluster["standby"], 0).set("k", "v")
+        wait_until(lambda: client(cluster, 0).get("k") == b"v")
+
+
+def test_the_clusters_of_a_pair_share_no_port_name_or_id(tmp_path):
+    # The workers' ports reach those that the standby would choose.
+    pair = LocalPair(tmp_path, {"node": 2, "proxy": 2, "storage": 0}, 20_000, ["proxy.workers=49"], tls=False)
+    members = [*pair.source.members, *pair.standby.members]
+    used = [value for each in members for value in (each.name, each.node_id, *each.ports.values())]
+    used += [each.ports["cluster"] + number for each in members if each.role == "proxy" for number in range(1, 50)]
+    assert len(set(used)) == len(used)
 
 
 def test_directory_keeps_the_cluster_across_runs(tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import random
+import shlex
 import signal
 import socket
 import subprocess
@@ -17,18 +18,24 @@ from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
+from hypercache.transfer.connection import Server
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
 HOST: Final = "127.0.0.1"
-_OFFSETS: Final = {"resp": 0, "cluster": 1000, "admin": 2000, "resp_cluster": 3000}
+_OFFSETS: Final = {"resp": 0, "cluster": 1000, "admin": 2000, "resp_cluster": 3000, "remote": 4000}
 """The distance of each port from the client port, as in the default settings."""
 
-_SECTIONS: Final = {"node": tuple(_OFFSETS), "proxy": ("resp", "cluster", "admin"), "storage": ("cluster", "admin")}
+_SECTIONS: Final = {
+    "node": ("resp", "cluster", "admin", "resp_cluster"),
+    "proxy": ("resp", "cluster", "admin"),
+    "storage": ("cluster", "admin"),
+}
 _CLUSTER_ID: Final = 1
-_FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200}
+_STANDBY_CLUSTER_ID: Final = 2
+_FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200, "standby": 300}
 _HIGHEST_PORT: Final = 65535
 _PORT_ATTEMPTS_COUNT: Final = 20
 _WORKER_PORTS: Final = range(20000, 32000)
@@ -41,10 +48,11 @@ _TWIST: Final = (sys.executable, "-m", "twisted", "--log-format=text", "hypercac
 class Member:
     """One process of the cluster."""
 
-    def __init__(self, role: str, number: int, directory: Path, ports: dict[str, int]) -> None:
+    def __init__(self, role: str, number: int, directory: Path, ports: dict[str, int], *, is_standby: bool = False) -> None:
+        kind = "standby" if is_standby else role
         self.role = role
-        self.name = f"{role}-{number}"
-        self.node_id = _FIRST_IDS[role] + number
+        self.name = f"{kind}-{number}"
+        self.node_id = _FIRST_IDS[kind] + number
         self.ports = ports
         self.log = directory / f"{self.name}.log"
         self.data = directory / self.name
@@ -113,14 +121,34 @@ class LocalCluster:
         counts: the number of processes by role.
         port: the first client port. A port that is in use is replaced by a free one, and 0 means free ports only.
         overrides: settings for all members, as ``section.key=value``. With ``proxy.workers``, each proxy gets ports for them.
+        has_remote_port: whether the cache nodes listen for another cluster.
+        source: the cluster whose standby this one will be. The two get different names, ids and ports.
     """
 
-    def __init__(self, directory: Path, counts: dict[str, int], port: int, overrides: Sequence[str], *, tls: bool) -> None:
-        self.ca = directory / "certs" / "ca.pem" if tls else None
+    def __init__(
+        self,
+        directory: Path,
+        counts: dict[str, int],
+        port: int,
+        overrides: Sequence[str],
+        *,
+        tls: bool,
+        has_remote_port: bool = False,
+        source: LocalCluster | None = None,
+    ) -> None:
+        self.id = _STANDBY_CLUSTER_ID if source else _CLUSTER_ID
+        self.ca = directory / ("standby-certs" if source else "certs") / "ca.pem" if tls else None
         roles = [(role, number) for role, count in counts.items() for number in range(1, count + 1)]
         settings = load_settings(overrides=overrides)
-        ports = _choose_ports(port, [role for role, _ in roles], settings.proxy.workers)
-        self.members = [Member(role, number, directory, each) for (role, number), each in zip(roles, ports, strict=True)]
+        self._password = settings.resp.password or None
+        self._workers = settings.proxy.workers
+        taken = source.all_ports() if source else []
+        sections = _SECTIONS | {"node": (*_SECTIONS["node"], "remote")} if has_remote_port else _SECTIONS
+        ports = _choose_ports(port, [role for role, _ in roles], self._workers, sections, taken)
+        self.members: list[Member] = [
+            Member(role, number, directory, each, is_standby=source is not None)
+            for (role, number), each in zip(roles, ports, strict=True)
+        ]
         # No node needs to wait for the others when all stop together.
         common = ["replication.last_copy_wait=0", *(["persistence.mode=storage"] if counts["storage"] else [])]
         nodes = [member for member in self.members if member.role == "node"]
@@ -130,7 +158,9 @@ class LocalCluster:
             member.arguments += [f"--join={HOST}:{each.ports['cluster']}" for each in seeds if each is not member]
             member.arguments += [f"--set={each}" for each in common if member.role == "node"]
         if self.ca is not None:
-            self._secure(self.ca)
+            secure_ports(self.ca, [self], ["cluster", "resp"])
+            for member in self.members:
+                member.arguments += [f"--set=cluster.id={self.id}", "--set=security.auth=mtls"]
         for member in self.members:
             member.arguments += [f"--set={each}" for each in overrides]
             if settings.log.level != "debug":
@@ -160,24 +190,45 @@ class LocalCluster:
             for member in members:
                 member.wait(deadline)
 
-    def _secure(self, ca: Path) -> None:
-        """Issue certificates, and use TLS for clients and mutual TLS between members."""
-        ca.parent.mkdir(mode=0o700, exist_ok=True)
-        issued = make_authority("HyperCache development CA", time.time())
-        ca.write_bytes(issued.certificate)
-        for member in self.members:
-            own = Authority(issued).issue_node(CertificateIdentity(_CLUSTER_ID, member.node_id), time.time(), hosts=LOCAL_HOSTS)
+    def all_ports(self) -> list[int]:
+        """Return the ports of the members and their workers."""
+        proxies = (each.ports["cluster"] for each in self.members if each.role == "proxy")
+        of_workers = [first + number for first in proxies for number in range(1, self._workers + 1)]
+        return [port for each in self.members for port in each.ports.values()] + of_workers
+
+    def servers(self) -> list[Server]:
+        """Return the client ports."""
+        ca = None if self.ca is None else str(self.ca)
+        return [
+            Server(f"{HOST}:{each.ports['resp']}", ca, password=self._password) for each in self.members if "resp" in each.ports
+        ]
+
+    def redis_cli(self) -> str:
+        """Return the command that connects to the first node."""
+        tls = f" --tls --cacert {shlex.quote(str(self.ca))}" if self.ca else ""
+        return f"redis-cli -p {self.members[0].ports['resp']}{tls}"
+
+
+def secure_ports(ca: Path, clusters: Sequence[LocalCluster], sections: Sequence[str]) -> None:
+    """Create a CA and a certificate for each member, and enable TLS on those of its ports that ``sections`` names."""
+    ca.parent.mkdir(mode=0o700, exist_ok=True)
+    issued = make_authority("HyperCache development CA", time.time())
+    ca.write_bytes(issued.certificate)
+    for cluster in clusters:
+        for member in cluster.members:
+            own = Authority(issued).issue_node(CertificateIdentity(cluster.id, member.node_id), time.time(), hosts=LOCAL_HOSTS)
             files = {"certificate": ca.with_name(f"{member.name}.pem"), "key": ca.with_name(f"{member.name}.key"), "ca": ca}
             files["certificate"].write_bytes(own.certificate)
             files["key"].touch(0o600)
             files["key"].write_bytes(own.key)
-            sections = [f"{each}_tls" for each in ("cluster", "resp") if each in member.ports]
-            member.arguments += [f"--set={section}.{key}={path}" for section in sections for key, path in files.items()]
-            member.arguments += [f"--set=cluster.id={_CLUSTER_ID}", "--set=security.auth=mtls"]
+            secured = [each for each in sections if each in member.ports]
+            member.arguments += [f"--set={section}_tls.{key}={path}" for section in secured for key, path in files.items()]
 
 
-def _choose_ports(first: int, roles: Sequence[str], workers: int) -> list[dict[str, int]]:
-    """Return a port for each section of each member. All stay bound until the end, so that none is chosen twice.
+def _choose_ports(
+    first: int, roles: Sequence[str], workers: int, sections: Mapping[str, Sequence[str]], taken: Sequence[int]
+) -> list[dict[str, int]]:
+    """Return a port for each section of each member. All stay bound until the end, so that none is chosen twice, or from ``taken``.
 
     The ``workers`` ports after a proxy's cluster port are free too. Raises ConfigurationError if there is no such range.
     """
@@ -204,7 +255,10 @@ def _choose_ports(first: int, roles: Sequence[str], workers: int) -> list[dict[s
             shifted = {"cluster": workers * roles[:i].count("proxy")}
             return {
                 each: reserve(first and first + i + _OFFSETS[each] + shifted.get(each, 0), further.get(each, 0))
-                for each in _SECTIONS[role]
+                for each in sections[role]
             }
 
+        for port in taken:
+            with suppress(OSError):
+                bind(port)
         return [ports_of(i, role) for i, role in enumerate(roles)]
