@@ -231,7 +231,8 @@ class Exchanger:
             if current is None or (current.pair_id, current.epoch) != (remote.pair_id, remote.epoch):
                 return current
             is_due = complete_ms > current.complete_ms + limits.REMOTE_RECORD_SECONDS * 1000
-            return replace(current, complete_ms=complete_ms, losses=losses) if is_due else current
+            has_stepped_back = 0 < summary.complete_ms < current.complete_ms
+            return replace(current, complete_ms=complete_ms, losses=losses) if is_due or has_stepped_back else current
 
         await self._cluster.update(remote.name, recorded)
 

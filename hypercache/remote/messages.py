@@ -207,6 +207,7 @@ class StepDown(_Tagged, frozen=True):
     standing: Standing
     losses: int  # the standby's
     seconds: float  # it gives up after this time
+    now_ms: int  # by the standby's clock, which then dates all new writes
 
 
 class Resume(_Tagged, frozen=True):

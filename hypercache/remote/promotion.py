@@ -67,7 +67,7 @@ class Promotions:
             except RemoteError as error:
                 raise RemoteError(f"{error}; {_UNCHANGED}. If the source is lost, use PROMOTE with FORCE") from None
             seconds = deadline - cluster.clock.seconds()
-            request = StepDown(standing_of(remote), cluster.state().data_losses, seconds)
+            request = StepDown(standing_of(remote), cluster.state().data_losses, seconds, cluster.now_ms())
             try:
                 reply: Exchanged = await connection.ask(remote.addresses, request, seconds + REMOTE_DIAL_SECONDS)
             except RemoteError as error:
@@ -120,7 +120,7 @@ class Promotions:
         finally:
             connection.close()
         try:
-            await cluster.update(peer.name, partial(self._stepped_down, token, request.losses, definitions))
+            await cluster.update(peer.name, partial(self._stepped_down, token, request, definitions))
         finally:
             await cluster.update(peer.name, partial(without_stop, token))
         return Exchanged(standing_of(cluster.remote_of(peer)))
@@ -171,11 +171,11 @@ class Promotions:
                 return times
             await deferLater(self._cluster.clock, FEED_INTERVAL_SECONDS)
 
-    def _stepped_down(self, token: int, peer_losses: int, definitions: Definitions | None, remote: Remote | None) -> Remote:
+    def _stepped_down(self, token: int, request: StepDown, definitions: Definitions | None, remote: Remote | None) -> Remote:
         cluster, state = self._cluster, self._cluster.state()
         if remote is None or remote.stop_token != token or hold_reason(state, remote):
             raise RemoteError(f"the source has given the promotion up; {_UNCHANGED}")
         if definitions != definitions_of(state, remote, cluster.keyspace.databases):
             raise RemoteError(f"the definitions of the source are changing; {_UNCHANGED}")
         standby = as_standby(state, remote, remote.epoch + 1)
-        return replace(standby, peer_losses=peer_losses, complete_ms=cluster.now_ms())
+        return replace(standby, peer_losses=request.losses, complete_ms=request.now_ms)

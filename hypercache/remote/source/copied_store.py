@@ -53,7 +53,8 @@ class CopiedStore:
         self._keys_max = keys_max
         self._recorder: Any = new_changed_keys([b""])
         self._recorder.on_first = self._changed
-        self._recorded_slots = -1
+        self._recorder.limit_to(bytes(SLOTS))
+        self._recorded_slots = 0
         self._waiting: dict[bytes, None] = {}  # the changed keys of the slots that stream
         self._held: defaultdict[int, dict[bytes, None]] = defaultdict(dict)  # those of the recorded slots
         self._held_count = 0
