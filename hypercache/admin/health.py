@@ -209,9 +209,11 @@ def remote_reasons(rows: list[Row]) -> Iterator[Reason]:
             if state == SYNCING:
                 slots = max(each["syncing_slots"] for each in group)
                 advice = f"wait for it: hypercache remote status {row['name']} --wait"
-                yield NOTICE, f"{subject} is syncing: {slots:,} {'slot remains' if slots == 1 else 'slots remain'}", advice
+                yield NOTICE, f"{subject} is syncing" + (f"; slots left: {slots:,}" if slots else ""), advice
             elif state != IN_SYNC:
-                yield WARNING, f"{subject} is {state}, with a lag of {lag}: {row['reason']}".removesuffix(": "), _remote_advice(row)
+                # Without a complete copy, the lag does not say what the standby lacks.
+                text = f"{subject} is {state}" + (f", with a lag of {lag}" if row["complete_ms"] else "")
+                yield WARNING, f"{text}: {row['reason']}".removesuffix(": "), _remote_advice(row)
             elif row["lag_ms"] >= HEALTH_LAG_SECONDS * 1000:
                 advice = "check the bandwidth between the clusters, remote.rate at the source, and the load of the standby"
                 yield WARNING, f"{subject} has a replication lag of {lag}", advice
@@ -222,7 +224,7 @@ def _remote_advice(row: Row) -> str:
     if row["state"] == FULL:
         return "at the standby, add nodes or run CONFIG SET maxmemory with a higher limit"
     if row["state"] == HELD:
-        return f"to make the standby equal to the source, run {resume}; to keep the standby's data, run {force} there"
+        return f"remove that cause, or run {resume} to discard what only the standby has, or {force} at the standby to keep it"
     if row["role"] == "standby":
         return f"check the source and the network; if the source is lost, run {force}"
     return f"check the standby and the network; if the standby is gone for good, run hypercache remote remove {row['name']}"

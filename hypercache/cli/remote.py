@@ -138,7 +138,7 @@ def remove(name: str, as_json: bool, **port: Any) -> None:
     """
     with _connected(port) as cluster:
         _call(cluster, "REMOVE", name)
-        _finish(cluster, name, "removed", "this cluster keeps its data", None, as_json=as_json)
+        _finish(cluster, name, "removed", "if the other cluster is unreachable, run this command there too", None, as_json=as_json)
 
 
 @contextmanager
@@ -188,8 +188,10 @@ def _confirm(losses: list[str], *, yes: bool) -> None:
 
 
 def _promotion_losses(rows: list[Row]) -> list[str]:
-    lines = _completeness(min(row["complete_ms"] for row in rows), max(row["syncing_slots"] for row in rows))
-    lines.append(f"the source's other writes to {store_names(rows)} will be lost; the lag is {_lag(rows)}")
+    complete_ms = min(row["complete_ms"] for row in rows)
+    lines = _completeness(complete_ms, max(row["syncing_slots"] for row in rows))
+    lag = f"; the lag is {_lag(rows)}" if complete_ms else ""
+    lines.append(f"the source's other writes to {store_names(rows)} will be lost{lag}")
     if all(row["state"] in (IN_SYNC, SYNCING) for row in rows):
         lines.append("the source is reachable: a promotion without --force loses nothing")
     else:

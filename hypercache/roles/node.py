@@ -52,6 +52,7 @@ class NodeService(Role):
             placement=partial(slot_placement, sharding.ring, lambda: control.state, lambda: control.leader),
             events=self._events,
             serving=sharding.serving_report,
+            remote_port=parts.remote_port,
         )
         self.admin = self.admin_port.resource
         parts.cluster.consensus.observers.subscribe(self._events.state_changed)
@@ -72,6 +73,11 @@ class NodeService(Role):
         parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick, self._reclaimer.tick)
         parts.services.starting.subscribe(self._starting)
         parts.drain.closing.subscribe(self._begin_stop)
+
+    def _reread_credentials(self) -> None:
+        super()._reread_credentials()
+        if self.parts.remote_port is not None:
+            self.parts.remote_port.reread()
 
     def _services(self) -> Iterator[Service]:
         yield self._reclaimer

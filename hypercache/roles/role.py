@@ -129,5 +129,8 @@ class Role(Service):
     def reload(self, before: Settings, after: Settings) -> None:
         """Apply the settings, keys and certificates that can change at run time."""
         apply_settings(before, after, self.client_factory)
+        self._reread_credentials()
+
+    def _reread_credentials(self) -> None:
         self.ports.reread()
         self.cluster_port.reread()

@@ -3,17 +3,22 @@
 from types import SimpleNamespace
 
 import pytest
+import pytest_twisted
+from click.testing import CliRunner
 from msgspec.structs import replace
 
 from hypercache.admin.diagnosis import _remotes
 from hypercache.admin.health import assess
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.remotes import format_duration, remote_stats, remotes_of
+from hypercache.cli import main
+from hypercache.config import Settings
 from hypercache.net.metrics import MessageMetrics
 from hypercache.wire.messages import SCHEMA
 from tests.admin.sample_stats import SAMPLE_STATS
 from tests.admin.test_cluster_report import HEALTHY
 from tests.cli.test_remote import RAFT_STORE, SOURCE, STANDBY
+from tests.net.sockets import until
 from tests.resp.exchange import EngineClient
 
 
@@ -29,7 +34,7 @@ def cluster_with(*reports_by_node):
         (
             {"state": "syncing", "syncing_slots": 1200, "lag_ms": 9000},
             "healthy",
-            "is syncing: 1,200 slots remain",
+            "is syncing; slots left: 1,200",
             "status dr --wait",
         ),
         ({"lag_ms": 7500}, "degraded", "has a replication lag of 7.5 s", "remote.rate"),
@@ -41,7 +46,7 @@ def cluster_with(*reports_by_node):
             "hypercache remote promote dr --force",
         ),
         ({"state": "full", "lag_ms": 61_000}, "degraded", "is full, with a lag of 1 min 1 s", "CONFIG SET maxmemory"),
-        ({"state": "held", "reason": "why"}, "degraded", "is held, with a lag of 0 ms: why", "hypercache remote resume dr"),
+        ({"state": "held", "reason": "why", "complete_ms": 0}, "degraded", "is held: why", "hypercache remote resume dr"),
     ],
 )
 def test_a_problem_has_one_reason_for_all_stores_and_nodes(changes, verdict, text, advice):
@@ -93,3 +98,29 @@ def test_info_has_a_line_per_store_without_the_free_text():
 def test_durations_have_at_most_two_units():
     durations = (999, 1000, 59_999, 60_000, 3_660_000, 90_000_000)
     assert list(map(format_duration, durations)) == ["999 ms", "1.0 s", "59.9 s", "1 min 0 s", "1 h 1 min", "1 d 1 h"]
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_the_credentials_of_the_remote_port_are_reported_and_reloaded(cluster, tmp_path):
+    def run(*arguments):
+        assert CliRunner().invoke(main, list(map(str, arguments))).exit_code == 0
+
+    run("keygen", tmp_path / "keys", "--days=3")
+    run("certs", "ca", "--dir", tmp_path)
+    run("certs", "remote", "--dir", tmp_path, "--name=a", "--days=3")
+    files = {
+        "remote.key_file": "keys",
+        "remote_tls.certificate": "remote-a.pem",
+        "remote_tls.key": "remote-a.key",
+        "remote_tls.ca": "ca.pem",
+    }
+    (node,) = await cluster(1, "remote.listen=0", *(f"{name}={tmp_path / file}" for name, file in files.items()))
+    await until(lambda: node.service.parts.cluster.consensus.control.state.members)
+    texts = [each["text"] for each in (await node.json("/cluster"))["health"]["reasons"]]
+    assert {text.split()[0] for text in texts if "expires within" in text} == {"remote.key_file", "remote_tls.certificate"}
+    expiry_dates = node.service.parts.remote_port.expiry_dates
+    before = expiry_dates()["remote_tls.certificate"]
+    run("certs", "remote", "--dir", tmp_path, "--name=a", "--force")
+    node.service.reload(Settings(), Settings())
+    assert expiry_dates()["remote_tls.certificate"] > before + 300 * 86_400

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
+    from hypercache.roles.wiring.remote import RemotePort
 
 _REPORTED_SECTIONS = (
     *("clients", "stores", "raft", "quorum", "persistence", "lag", "slots", "memory", "expiry"),
@@ -62,7 +63,7 @@ class AdminWiring:
 
     ``stats`` returns the role's own sections of `/stats`, and ``status`` the data of `/status`. ``clients`` and ``placement``
     (`slot_placement`) are None for a role without clients. ``events`` is None for one without an event log, and ``serving``
-    (`serving_report`) for one without stores.
+    (`serving_report`) for one without stores. ``remote_port`` is None if there is none.
     """
 
     def __init__(
@@ -77,9 +78,11 @@ class AdminWiring:
         placement: Callable[[str, int], tuple[int, tuple[int, ...]]] | None = None,
         events: EventLog | None = None,
         serving: Callable[[], dict[str, Any]] | None = None,
+        remote_port: RemotePort | None = None,
     ) -> None:
         self._context = context
         self._cluster_port = cluster_port
+        self._remote_port = remote_port
         self._role_stats = stats
         self._status = status
         self._serving = serving
@@ -132,6 +135,8 @@ class AdminWiring:
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
         expiry = self._context.ports.expiry_dates() | self._cluster_port.expiry_dates()
+        if self._remote_port is not None:
+            expiry |= self._remote_port.expiry_dates()
         return self._role_stats() | {
             "cluster": self._cluster_stats(),
             "memory": self._memory_stats(),
