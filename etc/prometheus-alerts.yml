@@ -132,3 +132,39 @@ groups:
         annotations:
           summary: "Keys that were not sent to the external replica {{ $labels.replica }}: {{ $value }}"
           description: "Run hypercache compare to find them. JSON documents require resp.replica_json."
+      # Every cache node of both clusters reports the figures of the whole replication.
+      - alert: HyperCacheStandbyOffline
+        expr: max by (job, remote) (hypercache_remote_offline) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clusters of remote {{ $labels.remote }} cannot reach each other"
+          description: "Check both clusters and the network. If the source is lost, run hypercache remote promote {{ $labels.remote }} --force at the standby."
+      - alert: HyperCacheStandbyFull
+        expr: max by (job, remote) (hypercache_remote_full) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of remote {{ $labels.remote }} is out of memory"
+          description: "At the standby, add nodes or run CONFIG SET maxmemory with a higher limit."
+      - alert: HyperCacheStandbyHeld
+        expr: max by (job, remote) (hypercache_remote_held) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The replication of remote {{ $labels.remote }} is held to protect the data of one cluster"
+          description: "Run hypercache remote status {{ $labels.remote }} for the cause and the choices."
+      - alert: HyperCacheStandbyLag
+        expr: max by (job, remote) (hypercache_remote_lag_seconds and hypercache_remote_in_sync == 1) > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of remote {{ $labels.remote }} lags {{ $value | humanizeDuration }} behind its source"
+          description: "Check the bandwidth, remote.rate and the load of the standby. A forced promotion would now lose these writes."
+      - alert: HyperCacheStandbySyncing
+        expr: max by (job, remote) (hypercache_remote_syncing) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of remote {{ $labels.remote }} has been syncing for an hour"
+          description: "If hypercache_remote_syncing_slots does not fall, check the bandwidth and remote.rate."

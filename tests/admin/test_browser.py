@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import signal
 import subprocess
 import threading
 from contextlib import ExitStack, suppress
@@ -123,3 +124,17 @@ def test_an_operator_sees_a_migration_indexes_and_one_proxy(take_tour, tmp_path)
             source.replicaof(*node["resp"].split(":"))
 
         take_tour("migration", proxy["admin"], {"import": start_import, "finish": finish, "roll back": roll_back})
+
+
+def test_an_operator_sees_a_promotion_and_a_lost_source(take_tour):
+    with ExitStack() as stack:
+        _, cluster = stack.enter_context(dev("--nodes", 1, "--standby"))
+        (first,), (second,) = cluster["members"], cluster["standby"]["members"]
+        source, standby = (stack.enter_context(redis.from_url(f"redis://{each['resp']}")) for each in (first, second))
+        source.execute_command("HYPERCACHE.STORE", "CREATE", "ledger", "LEVEL", "raft")
+        stack.callback(os.kill, second["pid"], signal.SIGCONT)
+        actions = {
+            "promote": lambda: standby.execute_command("HYPERCACHE.REMOTE", "PROMOTE", "dr"),
+            "freeze": lambda: os.kill(second["pid"], signal.SIGSTOP),
+        }
+        take_tour("standby", first["admin"], actions)

@@ -39,6 +39,39 @@ def replica_of(cluster, directory):
     return redis_server(program("redis-server", "redis-server"), directory, *tls, "--replicaof", *gateway)
 
 
+def check_alerts(directory, prefix, label, samples, firing):
+    """``samples`` has the series by the value of ``label``, and ``firing`` has the expected alerts by time and that value."""
+    series = [
+        {"series": f'{prefix}_{metric}{{{label}="{name}"}}', "values": values}
+        for name, metrics in samples.items()
+        for metric, values in metrics.items()
+    ]
+    checks = [
+        {
+            "expr": f'count by (alertname, {label}) (ALERTS{{alertstate="firing"}})',
+            "eval_time": time,
+            "exp_samples": [{"labels": f'{{alertname="{alert}",{label}="{name}"}}', "value": 1} for name, alert in alerts.items()],
+        }
+        for time, alerts in firing.items()
+    ]
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
+    (directory / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [case]}))
+    assert promtool("test", "rules", directory / "test.yml") == (0, "")
+
+
+def test_the_alerts_for_a_standby_fire_only_for_their_problems(tmp_path):
+    samples = {  # one per minute
+        "healthy": {"in_sync": "1x70", "lag_seconds": "4x70", "offline": "0x8 1 1 0x60", "full": "0x70", "held": "0x70"},
+        "Offline": {"offline": "1x70", "in_sync": "0x70", "lag_seconds": "600x70"},
+        "Full": {"full": "1x70"},
+        "Held": {"held": "1x70"},
+        "Lag": {"in_sync": "1x70", "lag_seconds": "6x70"},
+        "Syncing": {"syncing": "1x70", "in_sync": "0x70", "lag_seconds": "600x70"},
+    }
+    alerts = [(name, f"HyperCacheStandby{name}") for name in list(samples)[1:]]
+    check_alerts(tmp_path, "hypercache_remote", "remote", samples, {"10m": dict(alerts[:-1]), "70m": dict(alerts)})
+
+
 def test_the_alerts_for_external_replicas_fire_only_for_their_problems(tmp_path):
     samples = {  # one per minute
         "healthy": {"online": "1x10", "lag_seconds": "4x10", "recent_full_copies": "2x10", "left_out_keys": "0x10"},
@@ -48,20 +81,8 @@ def test_the_alerts_for_external_replicas_fire_only_for_their_problems(tmp_path)
         "FullCopies": {"recent_full_copies": "3x10"},
         "KeysLeftOut": {"left_out_keys": "1x10"},
     }
-    series = [
-        {"series": f'hypercache_external_replica_{metric}{{replica="{replica}"}}', "values": values}
-        for replica, metrics in samples.items()
-        for metric, values in metrics.items()
-    ]
-    firing = [f'{{alertname="HyperCacheExternalReplica{name}",replica="{name}"}}' for name in list(samples)[2:]]
-    check = {
-        "expr": 'count by (alertname, replica) (ALERTS{alertstate="firing"})',
-        "eval_time": "10m",
-        "exp_samples": [{"labels": labels, "value": 1} for labels in firing],
-    }
-    case = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
-    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [case]}))
-    assert promtool("test", "rules", tmp_path / "test.yml") == (0, "")
+    alerts = {name: f"HyperCacheExternalReplica{name}" for name in list(samples)[2:]}
+    check_alerts(tmp_path, "hypercache_external_replica", "replica", samples, {"10m": alerts})
 
 
 def test_metrics_rules_and_every_dashboard_query_work_in_prometheus(tmp_path):
@@ -76,7 +97,7 @@ def test_metrics_rules_and_every_dashboard_query_work_in_prometheus(tmp_path):
         return any(each["value"][1] != "NaN" for each in results)
 
     assert promtool("check", "rules", RULES) == (0, "")
-    with dev("--tls", "--load", "--set=persistence.mode=log") as (_, cluster), replica_of(cluster, tmp_path):
+    with dev("--tls", "--load", "--standby", "--set=persistence.mode=log") as (_, cluster), replica_of(cluster, tmp_path):
         targets = [each["admin"] for each in cluster["members"]]
         job = {"job_name": "hypercache", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
         (tmp_path / "prometheus.yml").write_text(json.dumps({"rule_files": [str(RULES)], "scrape_configs": [job]}))

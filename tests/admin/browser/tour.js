@@ -156,12 +156,27 @@ async function migration(page, { rows, verdict, press, inspect }) {
   await inspect("replica-dark");
 }
 
+async function standby(page, { rows, inspect }) {
+  await rows("Standby replication", /drdefaultSource in epoch \d+In sync/).waitFor();
+  await rows("Standby replication", /drledger.*Not copied/).waitFor();
+  await inspect("source");
+
+  await cluster("promote");
+  await rows("Standby replication", /drdefaultStandby in epoch \d+In sync/).waitFor();
+  await cluster("freeze");
+  await rows("Standby replication", /drdefault.*Offline/).waitFor();
+  await page.locator(".health", { hasText: "hypercache remote promote dr --force" }).waitFor();
+  await inspect("offline");
+  await page.setViewportSize({ width: 390, height: 800 });
+  await inspect("offline-narrow");
+}
+
 (async () => {
   const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
   const page = await browser.newPage({ viewport: { width: 1360, height: 800 } });
   page.setDefaultTimeout(30000);
   try {
-    await { operation, migration }[tour](page, await open(page));
+    await { operation, migration, standby }[tour](page, await open(page));
     assert.deepEqual(problems, []);
   } catch (error) {
     await page.screenshot({ path: `${screenshots}/failure.png`, fullPage: true });
