@@ -36,11 +36,17 @@ if TYPE_CHECKING:
 
 _UNREACHABLE: Final = "CLUSTERDOWN a node that holds a part of the store cannot be reached; try again"
 _CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: no store is emptied before they are set right"
+_FLUSH_INTERRUPTED: Final = "UNKNOWN the store became read-only during the flush, which may or may not have happened"
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
 
 
 def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
     done(error(f"ERR store '{name}' cannot be emptied from here"))
+
+
+def _fail_flush(task: CommandTask, reply: bytes) -> None:
+    """Pass on one node's error after the others may have flushed. READONLY would claim that nothing has changed."""
+    task.reply(error(_FLUSH_INTERRUPTED) if reply.startswith(b"-READONLY") else reply)
 
 
 class FlushOptions(NamedTuple):
@@ -180,7 +186,9 @@ class ScatterGather:
             node = next((node for node, reply in replies.items() if reply == shard_queries.HAS_METADATA), 0)
             if node:
                 request = shard_queries.share_request(shard_queries.share_flush_metadata, which)
-                self._gather(session, task, [node], shard_queries.share_flush_metadata, request, confirm, task.reply)
+                self._gather(
+                    session, task, [node], shard_queries.share_flush_metadata, request, confirm, partial(_fail_flush, task)
+                )
             else:
                 confirm([])
 
@@ -199,8 +207,8 @@ class ScatterGather:
         delete = session.server.table.commands["del"]
 
         def emptied(reply: bytes) -> None:
-            if refusal := flush_refusal(session, which):
-                task.refuse(refusal)
+            if flush_refusal(session, which):
+                task.refuse(_FLUSH_INTERRUPTED)
             elif reply == OK:
                 flush_metadata(session, flushable_names(session, shard_queries.stores_to_flush(session, which)), task.reply)
             else:
@@ -334,7 +342,10 @@ class ScatterGather:
                 gather.callback(gather.replies)
         elif not reply.startswith(_RETRIED):
             gather.timer.cancel()
-            gather.task.reply(reply)
+            if gather.entry is shard_queries.share_flush:
+                _fail_flush(gather.task, reply)
+            else:
+                gather.task.reply(reply)
 
     def _run_here(self, session: Session, task: CommandTask) -> None:
         """Run the query for this node's own slots. The reply waits for the same guarantees as any other."""

@@ -90,7 +90,7 @@ def test_flush_of_a_cluster_client_stops_between_two_batches(monkeypatch):
         return remove(self, key)
 
     monkeypatch.setattr(Store, "delete", delete)
-    assert str(cluster.client(1, clustered=True).ask("FLUSHDB")) == REFUSAL
+    assert str(cluster.client(1, clustered=True).ask("FLUSHDB")).startswith("UNKNOWN the store became read-only")
     assert cluster.ask(1, "DBSIZE") == len(KEYS) - 2
 
 
