@@ -37,6 +37,7 @@ from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.failover import STALE_READS
 from hypercache.resp.execution.local_run import NOT_YET
 from hypercache.resp.execution.run_as import as_user
+from hypercache.resp.metadata.traits import ASKS_REMOTE
 from hypercache.resp.replies import Pieces, error, request_parts
 from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies, split_replies
 from hypercache.resp.table import Command
@@ -60,6 +61,9 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
+
+_REMOTE_SECONDS: Final = 60.0
+"""Added to the timeout of a command that waits for another cluster."""
 
 MOVED: Final = b"-MOVED "
 NOT_YET_REPLY: Final = error(NOT_YET)
@@ -233,7 +237,8 @@ class Forwarding:
         message = wire.Command(session.resp, flags | session_flags, store, commands)
         try:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
-            (link.kept if retain else link).ask(message, on_response, timeout=self._timeout + first.timeout, extension=extension)
+            timeout = self._timeout + (_REMOTE_SECONDS if ASKS_REMOTE in first.traits else first.timeout)
+            (link.kept if retain else link).ask(message, on_response, timeout=timeout, extension=extension)
         except MessageTooLargeError as exc:
             did_not_run(node, session, tasks)
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")

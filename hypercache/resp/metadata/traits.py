@@ -62,6 +62,9 @@ SKIP_SLOWLOG: Final = Trait("skip_slowlog")
 WAITS: Final = Trait("waits")
 """Its client counts as blocked until the reply, although it waits for no key."""
 
+ASKS_REMOTE: Final = Trait("asks_remote")
+"""Waits for another cluster, so a proxy waits longer for its reply."""
+
 SEES_QUEUES: Final = Trait("sees_queues")
 """Sets `Command.sees_queues` for a command whose group and key access do not imply it."""
 

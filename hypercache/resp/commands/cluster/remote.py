@@ -11,6 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR
 from hypercache.resp.commands.cluster.stores import numbered_or_named
 from hypercache.resp.execution.call import explain
+from hypercache.resp.metadata.traits import ASKS_REMOTE
 from hypercache.resp.replies import OK, array, described
 from hypercache.resp.table import command, container
 
@@ -26,7 +27,7 @@ _GROUP: Final = "server"
 _ADMIN: Final = "admin noscript loading stale"
 _ROUND_TRIPS: Final = "A few round trips to the other cluster"
 
-_command = partial(command, group=_GROUP, since="7.0.0")
+_command = partial(command, group=_GROUP, since="7.0.0", traits=(ASKS_REMOTE,))
 
 
 def _text(argument: bytes) -> str:
