@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import xxhash
 from msgspec.structs import replace
 
-from hypercache.cluster_state.commands import ChangeMetadata, Code, DropStore, MapDatabase, SetSharding
+from hypercache.cluster_state.commands import (
+    ChangeLibraries,
+    ChangeMetadata,
+    Code,
+    CreateStore,
+    DropStore,
+    MapDatabase,
+    SetSharding,
+)
+from hypercache.cluster_state.definitions import is_store_name
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.sharding import is_numbered, mode_of, sharding_of
 from hypercache.cluster_state.state import Definitions, Level, Role, Sharding, StoreSharding, Use
@@ -20,6 +29,8 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.commands import ChangeRemote, Command, CopyFromRemote
     from hypercache.cluster_state.state import ControlState, Remote, StoreDefinition
+
+NO_CHAINS: Final = "a standby has one source, and no standby of its own"
 
 
 # Queries
@@ -63,9 +74,9 @@ def needs_one_primary(state: ControlState, name: str) -> bool:
     return mode is Sharding.OFF or (mode is Sharding.AUTO and sharding_of(state, name).use is Use.CROSS_SLOT)
 
 
-def standby_of(state: ControlState) -> Remote | None:
-    """Return the remote of which this cluster is the standby, if there is one."""
-    return next((each for _, each in sorted(state.remotes.items()) if each.role is Role.STANDBY), None)
+def standby_of(state: ControlState, besides: str = "") -> Remote | None:
+    """Return a remote of which this cluster is the standby. Forced promotions of several standbys leave more than one."""
+    return next((each for name, each in sorted(state.remotes.items()) if each.role is Role.STANDBY and name != besides), None)
 
 
 def hold_reason(state: ControlState, remote: Remote) -> str:
@@ -83,16 +94,24 @@ def hold_reason(state: ControlState, remote: Remote) -> str:
 
 def write_refusals(state: ControlState) -> Callable[[str], str] | None:
     """Return a function from a store's name to the error for its writes, or to an empty string. None if all are writable."""
-    refusing = [each for _, each in sorted(state.remotes.items()) if each.role is Role.STANDBY or each.stop_token]
+    refusing = _read_only_remotes(state)
 
     def refusal_of(store: str) -> str:
         for each in refusing:
             if covers(state, each, store):
-                role = "the standby of" if each.role is Role.STANDBY else "handing its writes over to"
-                return f"READONLY this cluster is {role} remote '{each.name}'; write to the other cluster"
+                return f"READONLY {_read_only_cause(each)}; write to the other cluster"
         return ""
 
     return refusal_of if refusing else None
+
+
+def _read_only_remotes(state: ControlState) -> list[Remote]:
+    return [each for _, each in sorted(state.remotes.items()) if each.role is Role.STANDBY or each.stop_token]
+
+
+def _read_only_cause(remote: Remote) -> str:
+    role = "the standby of" if remote.role is Role.STANDBY else "handing its writes over to"
+    return f"this cluster is {role} remote '{remote.name}'"
 
 
 def definitions_of(state: ControlState, remote: Remote, databases: int) -> Definitions:
@@ -148,8 +167,22 @@ def change(state: ControlState, command: ChangeRemote) -> Effect:
     if command.remote is not None:
         if len(remotes) >= REMOTES_MAX_COUNT:
             return refused(state, Code.FULL, f"a cluster has at most {REMOTES_MAX_COUNT} remotes")
+        if reason := _conflict(command.expected, command.remote, remotes):
+            return refused(state, Code.INVALID, reason)
         remotes[command.name] = command.remote
     return Effect(replace(state, remotes=remotes))
+
+
+def _conflict(old: Remote | None, new: Remote, others: dict[str, Remote]) -> str:
+    """Return why another remote forbids a change. Commands for different remotes can run at the same time."""
+    is_added = old is None or old.pair_id != new.pair_id
+    is_stopping = old is not None and new.stop_token not in (0, old.stop_token)
+    for name, other in sorted(others.items()):
+        if is_added and Role.STANDBY in (new.role, other.role):
+            return f"remote '{name}' has been added meanwhile; {NO_CHAINS}"
+        if is_stopping and (other.stop_token or other.role is Role.STANDBY):
+            return f"the source is promoting remote '{name}'"
+    return ""
 
 
 def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -> Effect:
@@ -157,6 +190,13 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
     remote, wanted = state.remotes.get(command.name), command.definitions
     if remote is None or remote.role is not Role.STANDBY or remote.epoch != command.epoch or remote.is_diverged:
         return refused(state, Code.STALE, f"remote '{command.name}' has changed meanwhile")
+    copied = replace(
+        remote,
+        copied_stores=tuple(each.name for each in wanted.stores),
+        copied_libraries=tuple(each.name for each in wanted.libraries),
+    )
+    if (foreign := _foreign_store(state, copied, wanted)) is not None:
+        return refused(state, Code.INVALID, f"store {foreign!r} does not belong to remote '{remote.name}'")
     stores = {name: each for name, each in state.stores.items() if name not in remote.copied_stores}
     for each in wanted.stores:
         if each.name in stores:
@@ -166,14 +206,11 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
     if len(stores) > STORES_MAX_COUNT:
         return refused(state, Code.FULL, f"the standby would have more than {STORES_MAX_COUNT} stores")
     libraries = {name: each for name, each in state.libraries.items() if name not in remote.copied_libraries}
-    libraries.update((each.name, each) for each in wanted.libraries)
+    for library in wanted.libraries:
+        if libraries.setdefault(library.name, library) != library:
+            return refused(state, Code.EXISTS, f"the standby has another function library '{library.name}'; delete it there")
     if duplicate := duplicate_function(libraries.values()):
-        return refused(state, Code.EXISTS, f"the standby has a function {duplicate} of its own")
-    copied = replace(
-        remote,
-        copied_stores=tuple(each.name for each in wanted.stores),
-        copied_libraries=tuple(each.name for each in wanted.libraries),
-    )
+        return refused(state, Code.EXISTS, f"the standby has a function {duplicate} of its own; delete it there")
     after = replace(
         state,
         stores=stores,
@@ -185,6 +222,16 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
         | {(each.store, each.plugin): each for each in wanted.metadata},
     )
     return Effect(state if after == state else after)
+
+
+def _foreign_store(state: ControlState, remote: Remote, wanted: Definitions) -> str | None:
+    """Return a store that a source's definitions must not concern. ``remote`` lists their stores as copied."""
+    for each in wanted.stores:
+        if obstacle(each) or not each.copy_of or is_numbered(each.name) or not is_store_name(each.name):
+            return each.name
+    names = [*remote.copied_stores, *(each.name for each in wanted.sharding), *(each.store for each in wanted.metadata)]
+    names += [name for _, name in wanted.databases]
+    return next((name for name in names if not covers(state, remote, name)), None)
 
 
 def _copied_sharding(state: ControlState, wanted: Definitions, stores: Container[str]) -> dict[str, StoreSharding]:
@@ -199,17 +246,30 @@ def _copied_sharding(state: ControlState, wanted: Definitions, stores: Container
 
 
 def standby_refusal(state: ControlState, command: Command) -> Effect | None:
-    """Refuse a command that would change a copied definition; None for any other."""
-    remote = standby_of(state) if state.remotes else None
-    if remote is None:
-        return None
+    """Refuse a command that would change a source's definitions at its standby, or during a promotion; None for any other."""
+    for remote in _read_only_remotes(state):
+        if subject := _copied_subject(state, remote, command):
+            return refused(state, Code.UNSUPPORTED, f"{_read_only_cause(remote)}, which covers {subject}; change it at the source")
+    return None
+
+
+def _copied_subject(state: ControlState, remote: Remote, command: Command) -> str:
+    """Describe what a command changes, if that belongs to a pair."""
+    names: list[str] = []
+    if isinstance(command, ChangeLibraries):
+        copied = remote.copied_libraries if remote.role is Role.STANDBY else state.libraries
+        added = [each.name for each in command.add]
+        # A standby of some stores may need functions for its others.
+        may_add = remote.role is Role.STANDBY and remote.stores
+        names = [name for name in copied if command.clear or name in (*command.drop, *added)] + ([] if may_add else added)
+        return f"function library '{names[0]}'" if names else ""
+    if isinstance(command, CreateStore) and command.name not in state.stores and is_store_name(command.name):
+        is_covered = command.name in remote.stores if remote.stores else command.level == Level.ASYNC and not command.resolver
+        return f"store '{command.name}'" if is_covered else ""
     if isinstance(command, DropStore | SetSharding):
         names = [command.name]
     elif isinstance(command, MapDatabase):
         names = [command.name, state.databases.get(command.number, "")]
-    else:
-        names = [command.store] if isinstance(command, ChangeMetadata) else []
-    name = next((each for each in names if covers(state, remote, each)), None)
-    if name is None:
-        return None
-    return refused(state, Code.UNSUPPORTED, f"store '{name}' is a copy from remote '{remote.name}'; change it at the source")
+    elif isinstance(command, ChangeMetadata):
+        names = [command.store]
+    return next((f"store '{name}'" for name in names if covers(state, remote, name)), "")

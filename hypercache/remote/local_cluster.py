@@ -146,12 +146,13 @@ class LocalCluster:
                 raise RemoteError(outcome.text)
 
     async def _from_log(self, result: Deferred[Any]) -> Any:
+        node = self.state().name_of(self.ring.own_id)
         try:
             return await result
         except (NotLeaderError, BusyError):
-            raise RemoteError("a cluster has no leader; try again") from None
+            raise RemoteError(f"the cluster of {node} has no leader; try again once a majority of its nodes is up") from None
         except OutcomeUnknownError:
-            raise RemoteError("a cluster has found no majority in time; HYPERCACHE.REMOTE STATUS shows the result") from None
+            raise RemoteError(f"the cluster of {node} has found no majority in time; STATUS shows the result") from None
 
 
 def require_pair(remote: Remote | None, pair_id: int) -> Remote:

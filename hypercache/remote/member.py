@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import make_stamp
-from hypercache.cluster_state.remotes import covers, hold_reason, write_refusals
+from hypercache.cluster_state.remotes import covered_stores, covers, hold_reason, write_refusals
 from hypercache.cluster_state.state import ControlState, Role
 from hypercache.limits import REMOTE_OFFLINE_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.remote.messages import NodeReport, Summary
@@ -157,8 +157,11 @@ class RemoteMember:
             assert self._connect is not None
             sender = Sender(remote, self._cluster, self._connect(), self._server.scheduler, self._settings, self._sessions)
             self._senders[name], old = sender, before.remotes.get(name)
-            # After a planned promotion, until the first write.
-            sender.start(is_equal=old is not None and old.epoch + 1 == remote.epoch and remote.peer_losses is not None)
+            if old is not None and old.epoch + 1 == remote.epoch and remote.peer_losses is not None:
+                # A planned promotion, before the first write. The other cluster lacks the stores that this one had of its own.
+                sender.start(equal_stores=covered_stores(before, old, self._cluster.keyspace.databases))
+            else:
+                sender.start()
 
     def _store_created(self, store: Store) -> None:
         for each in self._senders.values():
@@ -208,13 +211,23 @@ class RemoteMember:
         """Describe all remotes by their latest summaries."""
         cluster, state, rows = self._cluster, self._state, []
         for _, remote in sorted(state.remotes.items()):
-            heard, now = self._heard.get(remote.pair_id), cluster.clock.seconds()
+            heard = self._heard.get(remote.pair_id)
             summary = Summary(remote.epoch) if heard is None else heard.summary
             if reason := hold_reason(state, remote):
                 summary = Summary(remote.epoch, HELD, reason)
-            elif now > (self._known_since.get(remote.pair_id, now) if heard is None else heard.at) + REMOTE_OFFLINE_SECONDS:
-                reason = "the source has not reported" if remote.role is Role.STANDBY else "this cluster has no leader"
+            elif reason := self._offline_reason(remote):
                 summary = replace(summary, state=OFFLINE, reason=reason, is_covered=False)
             databases = cluster.keyspace.databases
             rows += rows_of(state, remote, databases, summary, complete_ms=self.complete_ms(remote), now_ms=cluster.now_ms())
         return rows
+
+    def _offline_reason(self, remote: Remote) -> str:
+        """Return why the latest summary is outdated; empty if it is not."""
+        heard, now = self._heard.get(remote.pair_id), self._cluster.clock.seconds()
+        if self._cluster.ring.suspects or self._cluster.ring.is_provisional:
+            return "this node does not reach a majority of its cluster, which the replication requires"
+        if now <= (self._known_since.get(remote.pair_id, now) if heard is None else heard.at) + REMOTE_OFFLINE_SECONDS:
+            return ""
+        if remote.role is Role.STANDBY:
+            return "the source has not reported; it is out of reach, or has no majority"
+        return "this cluster has no leader"

@@ -12,7 +12,7 @@ from twisted.internet.defer import ensureDeferred
 
 from hypercache.cluster_state.commands import CopyFromRemote
 from hypercache.cluster_state.losses import LOSSES_LEVEL
-from hypercache.cluster_state.remotes import covered_stores, definitions_of, obstacle, standby_of
+from hypercache.cluster_state.remotes import NO_CHAINS, copy_definitions, covered_stores, definitions_of, obstacle, standby_of
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.cluster_state.state import Remote, Role
 from hypercache.errors import ConfigurationError, RemoteError
@@ -30,10 +30,9 @@ if TYPE_CHECKING:
 
     from hypercache.remote.connection import Connection
     from hypercache.remote.local_cluster import LocalCluster
-    from hypercache.remote.messages import NodeReport
+    from hypercache.remote.messages import NodeReport, Standing
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
-_NO_CHAINS: Final = "a standby has one source, and no standby of its own"
 
 
 class Pairing:
@@ -77,7 +76,7 @@ class Pairing:
         state = self._cluster.state()
         self._check_tier("the source")
         if (other := standby_of(state)) is not None:
-            raise RemoteError(f"this cluster is the standby of remote '{other.name}'; {_NO_CHAINS}")
+            raise RemoteError(f"this cluster is the standby of remote '{other.name}'; {NO_CHAINS}")
         if len(state.remotes) >= REMOTES_MAX_COUNT:
             raise RemoteError(f"a cluster has at most {REMOTES_MAX_COUNT} remotes")
         for name in remote.stores:
@@ -95,20 +94,24 @@ class Pairing:
         cluster, peer = self._cluster, request.standing
         await cluster.read()
         named = tuple(each.name for each in request.definitions.stores)
-        remote = Remote(peer.name, peer.pair_id, Role.STANDBY, request.addresses, request.stores, True, copied_stores=named)
+        remote = Remote(peer.name, peer.pair_id, Role.STANDBY, request.addresses, request.stores, learns_addresses=True)
         state, previous = cluster.state(), cluster.state().remotes.get(peer.name)
         self._check_standby(request, previous)
-        stores = (*covered_stores(state, remote, request.databases), *named)
-        await self._require_empty(peer.name, stores)
+        stores = covered_stores(state, remote, request.databases) + list(named)
+        advice = ", which would be deleted; empty it there first"
         if previous is not None:
-            # An earlier ADD has failed halfway, or the source has removed this remote.
-            copied_stores = tuple(sorted({*named, *previous.copied_stores}))
-            remote = replace(remote, copied_stores=copied_stores, copied_libraries=previous.copied_libraries)
-            stores += copied_stores
+            # An earlier ADD has failed halfway, or the source has removed this remote or has been replaced.
+            remote = replace(remote, copied_stores=previous.copied_stores, copied_libraries=previous.copied_libraries)
+            stores += covered_stores(state, previous, request.databases)
+            advice = f", which still has an earlier remote '{peer.name}'; REMOVE that there first"
+        await self._require_empty(peer.name, stores, advice)
+        copy = CopyFromRemote(peer.name, remote.epoch, request.definitions)
+        if refusal := copy_definitions(replace(state, remotes={peer.name: remote}), copy, 0).text:
+            raise RemoteError(refusal)
         await cluster.update(peer.name, lambda each: remote if each == previous else _added(remote, each))
         try:
-            await self._require_empty(peer.name, stores)
-            await cluster.commit(CopyFromRemote(peer.name, remote.epoch, request.definitions))
+            await self._require_empty(peer.name, stores, advice)
+            await cluster.commit(copy)
         except RemoteError:
             await cluster.update(peer.name, partial(_removed, peer.pair_id))
             raise
@@ -127,16 +130,12 @@ class Pairing:
             )
         for other in state.remotes.values():
             if other is not previous or other.role is Role.SOURCE:
-                raise RemoteError(f"the other cluster has a remote '{other.name}' already; {_NO_CHAINS}")
-        copied = () if previous is None else previous.copied_libraries
-        for each in request.definitions.libraries:
-            if each.name not in copied and state.libraries.get(each.name, each) != each:
-                raise RemoteError(f"the standby has another function library '{each.name}'; delete it there")
+                raise RemoteError(f"the other cluster has a remote '{other.name}' already; {NO_CHAINS}")
 
-    async def _require_empty(self, name: str, stores: tuple[str, ...]) -> None:
-        reports = await self._reports(Poll(name, counted=stores), "the standby")
+    async def _require_empty(self, name: str, stores: list[str], advice: str) -> None:
+        reports = await self._reports(Poll(name, counted=tuple(stores)), "the standby")
         if nonempty := sorted({store for each in reports.values() if each is not None for store in each.nonempty}):
-            raise RemoteError(f"store '{nonempty[0]}' has keys at the standby, which would be deleted; empty it there first")
+            raise RemoteError(f"store '{nonempty[0]}' has keys at the standby{advice}")
 
     async def _reports(self, poll: Poll, side: str) -> dict[int, NodeReport | None]:
         """Return the reports of all nodes, which must all have a remote port."""
@@ -156,24 +155,20 @@ class Pairing:
         await self._cluster.read()
         remote = self._cluster.remote(name)
         await self._ask(remote, Resume(standing_of(remote)), REMOTE_SILENCE_SECONDS)
-        await self._cluster.update(name, partial(self._resumed, remote))
+        await self._cluster.update(name, partial(self._resumed, standing_of(remote)))
 
     async def resume_for(self, request: Resume) -> Done:
         """Resume because the other side does."""
         await self._cluster.require_pair(request.standing)
-        remote = self._cluster.remote_of(request.standing)
-        if remote.epoch != request.standing.epoch:
-            raise RemoteError("the roles have just changed; check HYPERCACHE.REMOTE STATUS, and try again")
-        await self._cluster.update(remote.name, partial(self._resumed, remote))
+        await self._cluster.update(request.standing.name, partial(self._resumed, request.standing))
         return Done()
 
-    def _resumed(self, expected: Remote, remote: Remote | None) -> Remote:
+    def _resumed(self, expected: Standing, remote: Remote | None) -> Remote:
         remote, state = require_pair(remote, expected.pair_id), self._cluster.state()
         if remote.epoch != expected.epoch:
             raise RemoteError("the roles have just changed; check HYPERCACHE.REMOTE STATUS, and try again")
-        for other in state.remotes.values():
-            if other.name != remote.name and other.role is Role.STANDBY:
-                raise RemoteError(f"one cluster is also the standby of remote '{other.name}'; {_NO_CHAINS}")
+        if (other := standby_of(state, besides=remote.name)) is not None:
+            raise RemoteError(f"one cluster is also the standby of remote '{other.name}'; {NO_CHAINS}")
         return replace(remote, is_diverged=False) if remote.role is Role.STANDBY else replace(remote, losses=state.data_losses)
 
     async def remove(self, name: str) -> None:

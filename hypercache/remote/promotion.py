@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
 
-from hypercache.cluster_state.remotes import as_source, as_standby, definitions_of, hold_reason
-from hypercache.cluster_state.state import Role
+from hypercache.cluster_state.remotes import as_source, as_standby, definitions_of, hold_reason, standby_of
+from hypercache.cluster_state.state import MemberState, Role
 from hypercache.errors import RemoteError
 from hypercache.limits import FEED_INTERVAL_SECONDS, REMOTE_DIAL_SECONDS, REMOTE_PROMOTE_SECONDS
 from hypercache.remote.connection import within
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
-    from hypercache.cluster_state.state import Definitions, Remote
+    from hypercache.cluster_state.state import ControlState, Definitions, Remote
     from hypercache.remote.connection import Connection
     from hypercache.remote.exchange import Exchanger
     from hypercache.remote.local_cluster import LocalCluster
@@ -52,6 +52,8 @@ class Promotions:
         remote = self._cluster.remote(name)
         if remote.role is not Role.STANDBY:
             raise RemoteError(f"this cluster is the source of remote '{name}' already; send PROMOTE to the standby")
+        if (other := standby_of(self._cluster.state(), besides=name)) is not None:
+            raise RemoteError(f"this cluster is also the standby of remote '{other.name}', and would stay read-only; REMOVE one")
         return remote
 
     async def promote(self, name: str) -> None:
@@ -156,6 +158,7 @@ class Promotions:
     async def _await_standby(self, remote: Remote, losses: int, *, token: int, after: dict[int, int]) -> dict[int, int]:
         """Wait until all nodes have seen a token, and the standby has their writes up to their times. Return their times now."""
         while True:
+            are_in_sync = _are_all_in_sync(self._cluster.state())
             summary, reports = await self._exchanger.gather(remote)
             if summary.state:
                 advice = "" if summary.state != HELD else ". To promote without the source's writes, use FORCE"
@@ -167,7 +170,7 @@ class Promotions:
                 if each is not None and each.summary is not None and each.stop_token == token
                 if not after or each.summary.complete_ms >= after.get(node_id, max(after.values()))
             }
-            if is_streaming and times.keys() == reports.keys():
+            if are_in_sync and is_streaming and times.keys() == reports.keys():
                 return times
             await deferLater(self._cluster.clock, FEED_INTERVAL_SECONDS)
 
@@ -179,3 +182,12 @@ class Promotions:
             raise RemoteError(f"the definitions of the source are changing; {_UNCHANGED}")
         standby = as_standby(state, remote, remote.epoch + 1)
         return replace(standby, peer_losses=request.losses, complete_ms=request.now_ms)
+
+
+def _are_all_in_sync(state: ControlState) -> bool:
+    """Return whether all nodes of a source are in sync. Raises RemoteError if one is down: it may only be cut off, and serving."""
+    nodes = [each for _, each in sorted(state.members.items()) if each.may_vote and not each.gone]
+    if down := [each.node_id for each in nodes if each.state is MemberState.DOWN]:
+        advice = "start it, or give them up with HYPERCACHE.NODE REMOVE"
+        raise RemoteError(f"{state.name_of(down[0])} of the source is down, and may have writes that the others lack; {advice}")
+    return all(each.is_alive and each.is_in_sync for each in nodes)

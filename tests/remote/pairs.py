@@ -4,9 +4,19 @@ from __future__ import annotations
 
 from tests.harness.regions import LISTEN, regions
 
+LIBRARY = "#!lua name=lib\nredis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"
+
+
+def ask(cluster, *command):
+    return cluster.ask(cluster.running()[0], *command)
+
+
+def in_store(cluster, store, *command):
+    return cluster.client(cluster.running()[0], store).ask(*command)
+
 
 def remote(cluster, *arguments):
-    return cluster.ask(cluster.running()[0], "HYPERCACHE.REMOTE", *arguments)
+    return ask(cluster, "HYPERCACHE.REMOTE", *arguments)
 
 
 def text(value):

@@ -5,17 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.harness.regions import LISTEN, Region, regions
-from tests.remote.pairs import catch_up, fields, pair, remote, status, wait_for
-
-LIBRARY = "#!lua name=lib\nredis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"
-
-
-def ask(cluster, *command):
-    return cluster.ask(cluster.running()[0], *command)
-
-
-def in_store(cluster, store, *command):
-    return cluster.client(cluster.running()[0], store).ask(*command)
+from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for
 
 
 def test_standby_gets_earlier_and_later_writes_and_refuses_its_own() -> None:
@@ -79,8 +69,9 @@ def test_definitions_follow_the_source() -> None:
 
 
 def test_store_of_the_standby_is_not_replaced_by_a_later_one_of_the_source() -> None:
-    source, standby = pair()
+    source, standby = regions(1, 1)
     ask(standby, "HYPERCACHE.STORE", "CREATE", "own")
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
     assert in_store(standby, "own", "SET", "key", "1") == b"OK"
     ask(source, "HYPERCACHE.STORE", "CREATE", "own")
     wait_for(source, "held")

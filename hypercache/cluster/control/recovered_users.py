@@ -38,7 +38,7 @@ def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
     for entry in recovered.entries:
         # The tags of the relevant commands contain these words, so this skips decoding nearly all other entries.
         if entry.type == EntryType.DATA and any(
-            word in entry.data for word in (b"User", b"Store", b"Database", b"Metadata", b"Remote")
+            word in entry.data for word in (b"User", b"Store", b"Database", b"Metadata", b"Remote", b"Libraries")
         ):
             proposed = proposal_of(entry.data)
             _, _, kind, rest_of_entry = split_entry(proposed.data)

@@ -7,6 +7,7 @@ the next one include all keys that were not acknowledged, so the standby never h
 from __future__ import annotations
 
 from collections import deque
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -25,7 +26,7 @@ from hypercache.remote.source.copied_store import CopiedStore, Sent
 from hypercache.resp.remotes import HELD, OFFLINE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container, Iterator
 
     from twisted.python.failure import Failure
 
@@ -88,9 +89,9 @@ class Sender:
         self._failing_since = self._sent_at = self._next_cut_at = self._repair_at = 0.0
         self._complete_ms = 0
 
-    def start(self, *, is_equal: bool) -> None:
-        """Start to record and to send. ``is_equal`` if the standby has the same data now."""
-        self.follow(self.remote, is_equal=is_equal)
+    def start(self, equal_stores: Container[str] = ()) -> None:
+        """Start to record and to send. The standby has the same data in ``equal_stores`` now."""
+        self.follow(self.remote, equal_stores)
         self._task = ensureDeferred(self._run())
         self._task.addErrback(ignore, CancelledError)
 
@@ -108,7 +109,7 @@ class Sender:
 
     # Events of the node
 
-    def follow(self, remote: Remote, *, is_equal: bool = False) -> None:
+    def follow(self, remote: Remote, equal_stores: Container[str] = ()) -> None:
         """Follow a change of the cluster state. It must be called before commands run under a new ring."""
         cluster, state, version = self._cluster, self._cluster.state(), self._cluster.ring.committed.version
         identities = {name: store_identity(state, name) for name in covered_stores(state, remote, cluster.keyspace.databases)}
@@ -117,13 +118,13 @@ class Sender:
             self._end_session()
         self.remote = remote
         if is_moved:
-            self._follow_slots(identities, is_equal=is_equal, has_gap=version > self._ring_version + 1)
+            self._follow_slots(identities, equal_stores, has_gap=version > self._ring_version + 1)
             self._ring_version, self._complete_ms, self._repair_at = version, 0, 0.0
         for name, each in self._stores.items():
             each.is_whole = needs_one_primary(state, name)
         self._schedule(0)
 
-    def _follow_slots(self, identities: dict[str, int], *, is_equal: bool, has_gap: bool) -> None:
+    def _follow_slots(self, identities: dict[str, int], equal_stores: Container[str], *, has_gap: bool) -> None:
         placement, changed = self._cluster.placement, partial(self._schedule, limits.FEED_INTERVAL_SECONDS)
         for name in [name for name, each in self._stores.items() if identities.get(name) != each.identity]:
             self._stores.pop(name).detach()
@@ -135,7 +136,7 @@ class Sender:
             elif has_gap:
                 # The slots may have had another primary in between.
                 self._stores[name].reset()
-            self._stores[name].assign(placement.assigned(name) if placement.is_in_sync else 0, are_equal=is_equal)
+            self._stores[name].assign(placement.assigned(name) if placement.is_in_sync else 0, are_equal=name in equal_stores)
 
     def store_created(self, store: Store) -> None:
         """Follow a numbered store from its first use."""
@@ -180,6 +181,10 @@ class Sender:
             except RemoteError as error:
                 # An attempt to connect can take seconds, but a session that ends has worked until now.
                 self._note_failure(error, self._clock.seconds() if self._number > 1 else began)
+            except CancelledError:
+                raise
+            except Exception as error:  # noqa: BLE001 - nothing else would start the next session
+                self._note_failure(self._log_unexpected(error), began)
 
     def _note_failure(self, error: RemoteError, since: float) -> None:
         if self._error is None:
@@ -268,17 +273,25 @@ class Sender:
             self._schedule(limits.FEED_INTERVAL_SECONDS)
             self._send_if_idle()
             return
-        try:
+        with self._ending_session_on_error():
             self._cluster.keyspace.advance(self._cluster.now_ms())
             self._process_receipts()
             self._work()
+
+    @contextmanager
+    def _ending_session_on_error(self) -> Iterator[None]:
+        try:
+            yield
         except RemoteError as error:
             self._end_session(error)
         except Exception as error:  # noqa: BLE001 - plug-in types encode their own values
-            _log.failure("cannot send changes to remote {name}", name=self.remote.name)
-            self._end_session(RemoteError(f"a source node has logged an unexpected {type(error).__name__}"))
+            self._end_session(self._log_unexpected(error))
             for each in self._stores.values():
                 each.reset()
+
+    def _log_unexpected(self, error: Exception) -> RemoteError:
+        _log.failure("cannot send changes to remote {name}", name=self.remote.name)
+        return RemoteError(f"a source node has logged an unexpected {type(error).__name__}")
 
     def _work(self) -> None:
         channel, now, stores = self._channel, self._clock.seconds(), self._stores.values()
@@ -356,15 +369,11 @@ class Sender:
             failure.trap(CancelledError)
 
     def _on_receipt(self, unit: _InFlight, receipt: Receipt) -> None:
-        unit.receipt = receipt
-        try:
+        with self._ending_session_on_error():
             self._check_clock(unit.cut_ms, receipt)
-        except RemoteError as error:
-            self._end_session(error)
-            return
-        if self._scripts.suspended:
-            return
-        self._process_receipts()
+            unit.receipt = receipt
+            if not self._scripts.suspended:
+                self._process_receipts()
         if any(each.has_changes for each in unit.sections):
             self._schedule(limits.FEED_INTERVAL_SECONDS)
         if any(each.has_copying for each in self._stores.values()):

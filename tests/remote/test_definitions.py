@@ -1,0 +1,71 @@
+"""The definitions that a standby copies change only at the source, and a source changes no others."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.cluster_state.commands import CopyFromRemote
+from hypercache.cluster_state.remotes import copy_definitions
+from hypercache.cluster_state.state import (
+    ControlState,
+    Definitions,
+    Level,
+    PluginMetadata,
+    Remote,
+    Role,
+    Sharding,
+    StoreDefinition,
+    StoreSharding,
+)
+from tests.harness.regions import regions
+from tests.remote.pairs import LIBRARY, ask, catch_up, pair, remote, status, wait_for
+
+OTHER_LIBRARY = LIBRARY.replace("lib", "own").replace("'one'", "'two'")
+
+
+def test_standby_refuses_definitions_that_belong_to_the_source() -> None:
+    source, standby = pair()
+    ask(source, "FUNCTION", "LOAD", LIBRARY)
+    source.wait(lambda: standby.state.libraries)
+    for command in (
+        ("HYPERCACHE.STORE", "CREATE", "carts"),
+        ("FUNCTION", "LOAD", OTHER_LIBRARY),
+        ("FUNCTION", "LOAD", "REPLACE", LIBRARY + " "),
+        ("FUNCTION", "DELETE", "lib"),
+        ("FUNCTION", "FLUSH"),
+        ("FUNCTION", "RESTORE", ask(source, "FUNCTION", "DUMP"), "REPLACE"),
+    ):
+        assert "change it at the source" in str(ask(standby, *command)), command
+    assert ask(standby, "HYPERCACHE.STORE", "CREATE", "locks", "LEVEL", "raft") == b"OK"
+
+
+def test_standby_of_some_stores_has_definitions_of_its_own_and_keeps_them() -> None:
+    source, standby = regions(1, 1)
+    assert remote(source, "ADD", "dr", *standby.addresses, "STORES", "1") == b"OK"
+    assert ask(standby, "HYPERCACHE.STORE", "CREATE", "carts") == b"OK"
+    assert ask(standby, "FUNCTION", "LOAD", LIBRARY) == b"lib"
+    ask(source, "FUNCTION", "LOAD", LIBRARY + " ")
+    wait_for(source, "held")
+    assert "another function library 'lib'" in status(source)["db1"]["reason"]
+    assert ask(standby, "FUNCTION", "DELETE", "lib") == b"OK"
+    catch_up(source)
+    assert standby.state.libraries == source.state.libraries
+
+
+@pytest.mark.parametrize(
+    "definitions",
+    [
+        Definitions(stores=(StoreDefinition("other", Level.ASYNC, copy_of=1),)),
+        Definitions(stores=(StoreDefinition("carts", Level.RAFT, copy_of=1),)),
+        Definitions(stores=(StoreDefinition("carts", Level.ASYNC),)),
+        Definitions(stores=(StoreDefinition("db1", Level.ASYNC, copy_of=1),)),
+        Definitions(sharding=(StoreSharding("default", Sharding.OFF),)),
+        Definitions(databases=((0, "other"),)),
+        Definitions(metadata=(PluginMetadata("default", "search", {}),)),
+    ],
+)
+def test_source_cannot_define_what_is_outside_the_pair(definitions) -> None:
+    state = ControlState(remotes={"dr": Remote("dr", 1, Role.STANDBY, (), ("carts", "db1"))})
+    effect = copy_definitions(state, CopyFromRemote("dr", 1, definitions), 1)
+    assert effect.state is state
+    assert "does not belong to remote 'dr'" in effect.text

@@ -1,0 +1,87 @@
+"""A source that is empty, outdated or without a majority does not erase its standby, and STATUS names the cause."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from hypercache.cluster_state.commands import ChangeRemote
+from hypercache.remote.source.copied_store import CopiedStore
+from tests.harness.regions import LISTEN, Region, regions
+from tests.remote.pairs import ask, catch_up, in_store, pair, remote, status, wait_for
+
+
+def test_new_cluster_with_the_same_name_does_not_end_the_pair() -> None:
+    source, standby = pair()
+    ask(source, "HYPERCACHE.STORE", "CREATE", "carts")
+    in_store(source, "carts", "SET", "key", "1")
+    catch_up(source)
+    source.kill(1)
+    before, new = standby.state.remotes["dr"].pair_id, Region(1, LISTEN, neighbour=standby)
+    new.run(1.0)
+    for stores in ((), ("STORES", "1")):
+        assert "store 'carts' has keys at the standby" in str(remote(new, "ADD", "dr", *standby.addresses, *stores))
+        assert standby.state.remotes["dr"].pair_id == before
+
+
+def test_clusters_that_add_each_other_at_once_form_no_cycle() -> None:
+    one, other = regions(1, 1)
+    replies = [a.send(a.first, "HYPERCACHE.REMOTE", "ADD", f"to{b.first}", *b.addresses) for a, b in ((one, other), (other, one))]
+    one.wait(lambda: all(replies))
+    assert max(len(each.state.remotes) for each in (one, other)) == 1
+
+
+def test_source_without_a_majority_says_so() -> None:
+    source, standby = pair(2, 1)
+    source.run(1.0)
+    source.kill(2)
+    source.run(8.0)
+    assert ask(source, "SET", "key", "1") == b"OK"
+    row = status(source)["default"]
+    assert (row["state"], "majority" in row["reason"], row["lag-ms"] > 5000) == ("offline", True, True)
+    source.start(2)
+    catch_up(source)
+    assert ask(standby, "GET", "key") == b"1"
+
+
+@pytest.mark.parametrize(
+    "write",
+    [("APPEND", "text", "2"), ("INCR", "text"), ("EXPIRE", "text", 100), ("HSET", "hash", "a", 2), ("SWAPDB", 0, 1), ("FLUSHALL",)],
+)
+@pytest.mark.parametrize("is_held", [False, True])
+def test_change_on_a_single_node_reaches_the_standby(write, is_held) -> None:
+    source, standby = pair()
+    if is_held:
+        source.kill(1)
+        source.start(1)
+        source.wait_ready(1)
+        assert remote(source, "RESUME", "dr") == b"OK"
+    ask(source, "SET", "text", "1")
+    ask(source, "HSET", "hash", "a", "1")
+    catch_up(source)
+    if is_held:
+        log, record = source.world.log, source.state.remotes["dr"]
+        log.append(ChangeRemote("dr", record, replace(record, losses=0)))
+        wait_for(source, "held")
+    ask(source, *write)
+    assert remote(source, "RESUME", "dr") == b"OK"
+    catch_up(source)
+    for store in (0, 1):
+        for read in (("GET", "text"), ("PEXPIRETIME", "text"), ("HGETALL", "hash")):
+            assert in_store(standby, store, *read) == in_store(source, store, *read)
+
+
+def test_sender_recovers_from_an_unexpected_error_in_a_receipt(monkeypatch) -> None:
+    source, standby = regions(1, 1)
+    ask(source, "SET", "key", "1")
+    acknowledge, failures = CopiedStore.acknowledge, []
+
+    def fail_once(*arguments):
+        monkeypatch.setattr(CopiedStore, "acknowledge", acknowledge)
+        raise ValueError("a bug")
+
+    monkeypatch.setattr(CopiedStore, "acknowledge", fail_once)
+    monkeypatch.setattr("hypercache.remote.source.sender._log.failure", lambda *args, **_: failures.append(args))
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    catch_up(source)
+    assert (ask(standby, "GET", "key"), len(failures)) == (b"1", 1)
