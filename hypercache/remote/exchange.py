@@ -76,7 +76,6 @@ class Exchanger:
         self._tasks: dict[tuple[str, int], list[Deferred[None]]] = {}
         self._failed: set[tuple[str, int]] = set()
         self._addresses: tuple[str, ...] = ()  # of this cluster
-        self._errors: dict[int, RemoteError] = {}  # by pair, why the other side has refused the last exchange
         self._offered: dict[str, tuple[ControlState, Definitions, int]] = {}  # by remote: a state, its definitions and their digest
         self._received: tuple[int, Definitions] | None = None  # the source's, with their digest
         self._checked: tuple[int, ControlState] | None = None  # a digest, and a state that has those definitions
@@ -94,7 +93,7 @@ class Exchanger:
         # A task that has logged a bug starts again.
         for pair in sorted(each for each in self._tasks if each not in pairs or each in self._failed):
             self._failed.discard(pair)
-            self._errors.pop(pair[1], None)
+            self._member.refusals.pop(pair[1], None)
             for task in self._tasks.pop(pair):
                 task.cancel()
         for pair in sorted(pairs - self._tasks.keys()):
@@ -114,8 +113,6 @@ class Exchanger:
         cluster = self._cluster
         reports = await cluster.poll(Poll(remote.name, self._member.latest(remote)))
         summary = join_reports(cluster.state(), remote, cluster.keyspace.databases, reports)
-        if (error := self._errors.get(remote.pair_id)) is not None and summary.state != HELD:
-            summary.state, summary.reason = error.state, str(error)
         self._member.hear(remote, summary)
         return summary, reports
 
@@ -141,7 +138,7 @@ class Exchanger:
             while (remote := cluster.state().remotes.get(name)) is not None and remote.pair_id == pair_id:
                 try:
                     await self.exchange(remote, connection)
-                    self._errors.pop(pair_id, None)
+                    self._member.refusals.pop(pair_id, None)
                 except RemoteError as error:
                     await self._note_failure(remote, error, connection)
                 await deferLater(cluster.clock, limits.REMOTE_EXCHANGE_SECONDS)
@@ -149,12 +146,12 @@ class Exchanger:
             connection.close()
 
     async def _note_failure(self, remote: Remote, error: RemoteError, connection: Connection) -> None:
-        self._errors.pop(remote.pair_id, None)
+        self._member.refusals.pop(remote.pair_id, None)
         if error.state != HELD:
             # The senders report that. Another node of that cluster may have a leader.
             connection.close()
         elif remote.role is Role.SOURCE:
-            self._errors[remote.pair_id] = error
+            self._member.refusals[remote.pair_id] = str(error)
         else:
             await self._cluster.poll(Poll(remote.name, Summary(remote.epoch, HELD, str(error))))
 
@@ -170,6 +167,9 @@ class Exchanger:
         if reply.lacks_definitions:
             reply = await connection.ask(remote.addresses, replace(request, definitions=definitions), limits.REMOTE_SILENCE_SECONDS)
         await self.meet(reply.standing)
+        if (reply.standing.role, reply.standing.epoch) == (remote.role, remote.epoch):
+            advice = "PROMOTE one with FORCE" if remote.role is Role.STANDBY else "REMOVE the remote"
+            raise RemoteError(f"both clusters are the {remote.role}, as after one was restored from a copy; {advice}", HELD)
         return definitions if (reply.standing.role, reply.standing.epoch) == (Role.STANDBY, remote.epoch) else None
 
     def _definitions(self, remote: Remote) -> tuple[Definitions, int]:

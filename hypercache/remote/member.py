@@ -72,6 +72,7 @@ class RemoteMember:
         self._state = recovered or ControlState()  # the state that this node acts on
         self._senders: dict[str, Sender] = {}
         self._sessions = count(1)
+        self.refusals: dict[int, str] = {}  # by pair, at the leader of a source: why the standby has refused the last exchange
         self._heard: dict[int, _Heard] = {}  # by pair
         self._known_since: dict[int, float] = {}  # by pair: when this node learned of its epoch
         self._is_replayed = self._is_stopped = False
@@ -185,7 +186,10 @@ class RemoteMember:
             return replace(report, summary=summary, partial_ms=self._receiver.partial_ms)
         report = replace(report, stop_token=remote.stop_token if self._server.admission.read_only.is_applied else 0)
         sender = self._senders.get(poll.name)
-        return report if sender is None else replace(report, slots=sender.slot_count, summary=sender.summary())
+        slots, summary = (0, Summary(remote.epoch)) if sender is None else (sender.slot_count, sender.summary())
+        if refusal := self.refusals.get(remote.pair_id):
+            summary.state, summary.reason = HELD, refusal
+        return report if sender is None and not refusal else replace(report, slots=slots, summary=summary)
 
     def hear(self, remote: Remote, summary: Summary) -> None:
         """Keep a summary of the whole source."""

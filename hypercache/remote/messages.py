@@ -102,8 +102,15 @@ class Incarnation(msgspec.Struct, frozen=True):
 
     ring_version: int
     losses: int
-    boots: dict[int, int]  # of the ring's members
+    boots: dict[int, int]  # of the ring's members; 0 for those that are down or not in sync
     replicas: int  # the fewest copies of a key
+
+    def may_have_lost_since(self, then: Incarnation) -> bool:
+        """Return True unless some copy of each key has been in sync throughout. The log of another may lack its last second."""
+        absent = sum(not boot for boot in then.boots.values())
+        gone = sum(boot not in (0, self.boots.get(node_id, boot)) for node_id, boot in then.boots.items())
+        is_restored = self.ring_version < then.ring_version
+        return is_restored or self.losses != then.losses or (gone > 0 and gone + absent >= self.replicas)
 
 
 class Receipt(_Tagged, frozen=True):

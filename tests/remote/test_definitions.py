@@ -18,7 +18,7 @@ from hypercache.cluster_state.state import (
     StoreSharding,
 )
 from tests.harness.regions import regions
-from tests.remote.pairs import LIBRARY, ask, catch_up, pair, remote, status, wait_for
+from tests.remote.pairs import LIBRARY, ask, catch_up, fields, pair, remote, wait_for
 
 OTHER_LIBRARY = LIBRARY.replace("lib", "own").replace("'one'", "'two'")
 
@@ -40,13 +40,15 @@ def test_standby_refuses_definitions_that_belong_to_the_source() -> None:
 
 
 def test_standby_of_some_stores_has_definitions_of_its_own_and_keeps_them() -> None:
-    source, standby = regions(1, 1)
+    source, standby = regions(2, 1)
     assert remote(source, "ADD", "dr", *standby.addresses, "STORES", "1") == b"OK"
     assert ask(standby, "HYPERCACHE.STORE", "CREATE", "carts") == b"OK"
     assert ask(standby, "FUNCTION", "LOAD", LIBRARY) == b"lib"
     ask(source, "FUNCTION", "LOAD", LIBRARY + " ")
     wait_for(source, "held")
-    assert "another function library 'lib'" in status(source)["db1"]["reason"]
+    for node in source.running():
+        (row,) = map(fields, source.ask(node, "HYPERCACHE.REMOTE", "STATUS"))
+        assert "another function library 'lib'" in row["reason"]
     assert ask(standby, "FUNCTION", "DELETE", "lib") == b"OK"
     catch_up(source)
     assert standby.state.libraries == source.state.libraries

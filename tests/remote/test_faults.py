@@ -6,6 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from hypercache.cluster_state.commands import ChangeRemote
+from hypercache.cluster_state.state import Role
+from hypercache.remote.messages import Incarnation
 from hypercache.remote.source.copied_store import CopiedStore
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import ask, catch_up, in_store, pair, remote, status, wait_for
@@ -85,3 +87,45 @@ def test_sender_recovers_from_an_unexpected_error_in_a_receipt(monkeypatch) -> N
     assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
     catch_up(source)
     assert (ask(standby, "GET", "key"), len(failures)) == (b"1", 1)
+
+
+@pytest.mark.parametrize("role", Role)
+def test_clusters_with_the_same_role_say_so(role) -> None:
+    source, standby = pair()
+    changed = standby if role is Role.SOURCE else source
+    record = changed.state.remotes["dr"]
+    changed.world.log.append(ChangeRemote("dr", record, replace(record, role=role)))
+    source.run(5.0)
+    for each in (source, standby):
+        assert f"both clusters are the {role}" in status(each)["default"]["reason"]
+
+
+@pytest.mark.parametrize(
+    ("then", "now", "version", "has_lost"),
+    [
+        ({1: 1, 2: 1, 3: 1}, {1: 2, 2: 1, 3: 1}, 9, False),
+        ({1: 1, 2: 1, 3: 1}, {1: 2, 2: 2, 3: 1}, 9, True),
+        ({1: 1, 2: 0, 3: 1}, {1: 2, 2: 0, 3: 1}, 9, True),
+        ({1: 1, 2: 0, 3: 1}, {1: 1, 2: 2, 3: 1}, 9, False),
+        ({1: 1, 2: 0, 3: 0}, {1: 1, 2: 0, 3: 0}, 5, False),
+        ({1: 1, 2: 1, 3: 1}, {3: 1, 4: 1}, 9, False),
+        ({1: 1, 2: 1, 3: 1}, {1: 1, 2: 1, 3: 1}, 4, True),
+    ],
+)
+def test_standby_may_have_lost_data_if_all_copies_have_restarted_or_were_not_in_sync(then, now, version, has_lost) -> None:
+    assert Incarnation(version, 0, now, 2).may_have_lost_since(Incarnation(5, 0, then, 2)) is has_lost
+
+
+@pytest.mark.slow
+def test_restart_of_the_only_copy_at_the_standby_makes_the_slots_sync_again() -> None:
+    source, standby = pair(1, 3, "replication.replicas=2")
+    standby.kill(1003, durable=True)
+    standby.wait(lambda: not standby.state.members[1003].is_alive)
+    source.fill()
+    catch_up(source)
+    standby.kill(1002, durable=True)
+    standby.world.hosts[1002].disk.images = {}
+    standby.start(1002)
+    source.wait(lambda: status(source)["default"]["syncing-slots"])
+    catch_up(source)
+    assert standby.is_filled(1001)

@@ -226,12 +226,7 @@ class Sender:
     def _meet(self, now: Incarnation) -> None:
         """Compare again if the standby may have lost what it has acknowledged."""
         then, self._incarnation = self._incarnation, now
-        if then is None:
-            has_lost = self.remote.peer_losses not in (None, now.losses)
-        else:
-            # A log may lack its last second.
-            restarted = sum(now.boots.get(node_id, boot) != boot for node_id, boot in then.boots.items())
-            has_lost = now.losses != then.losses or restarted >= now.replicas
+        has_lost = self.remote.peer_losses not in (None, now.losses) if then is None else now.may_have_lost_since(then)
         if has_lost:
             self._complete_ms = 0
             for each in self._stores.values():

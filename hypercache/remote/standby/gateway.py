@@ -73,7 +73,8 @@ class Gateway:
 
     def _incarnation(self, remote: Remote) -> Incarnation:
         state = self._cluster.state()
-        boots = {each.node_id: state.members[each.node_id].boot for each in state.ring if each.node_id in state.members}
+        members = (state.members[each.node_id] for each in state.ring if each.node_id in state.members)
+        boots = {each.node_id: each.boot if each.may_be_primary else 0 for each in members}
         copies = [state.replicas_of(name) for name in state.stores if covers(state, remote, name)]
         return Incarnation(state.ring_version, state.data_losses, boots, min(len(state.ring), state.replicas, *copies))
 
