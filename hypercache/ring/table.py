@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_right
 from functools import cache
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from hypercache.ring.members import RingMember, slot_position, tokens_of
-from hypercache.slots import SLOTS, Placement, spread_over_zones
+from hypercache.slots import SLOTS, Placement, flags_of, spread_over_zones
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from hypercache.ring.members import Weighted
 
@@ -51,7 +52,19 @@ class SlotTable:
     and `paint`.
     """
 
-    __slots__ = ("_lists", "_painted", "_spread", "anchored", "length", "list_index", "members", "orders", "placement", "sizes")
+    __slots__ = (
+        "_by_node",
+        "_lists",
+        "_painted",
+        "_spread",
+        "anchored",
+        "length",
+        "list_index",
+        "members",
+        "orders",
+        "placement",
+        "sizes",
+    )
 
     def __init__(
         self,
@@ -73,6 +86,7 @@ class SlotTable:
         self.sizes = sizes  # number of slots per list
         self.list_index = places  # by slot, the index of its list in ``orders``
         self._lists: tuple[Replicas, ...] = ()
+        self._by_node: dict[int, dict[int, array[int]]] = {}  # by replica count and node, its slots; filled by `slots_with`
         self._spread: Callable[[Sequence[Any]], tuple[Any, ...]] = itemgetter(*places)
         # `list_index` as bytes, for `bytes.translate`; empty if there are more than 256 lists.
         self._painted = bytes(places) if len(orders) <= _BYTE_VALUES else b""
@@ -95,10 +109,9 @@ class SlotTable:
         sizes: list[int] = []
         walked: list[int] = []
         places = positions_of(placement)
-        zones = {rank: member.zone for rank, member in enumerate(ordered)}
-        is_zoned = len(set(zones.values())) > 1
-        for count, walk in _walk(_ranked_tokens(ordered), len(ids) if is_zoned else min(length, len(ids)), places.bounds):
-            ranks = _first_spread(walk, zones, length) if is_zoned else walk
+        is_zoned = len({member.zone for member in ordered}) > 1
+        zones = {rank: member.zone for rank, member in enumerate(ordered)} if is_zoned else None
+        for count, ranks in _walk(_ranked_tokens(ordered), length, places.bounds, zones):
             index = found.setdefault(ranks, len(found))
             if index == len(sizes):
                 sizes.append(0)
@@ -141,6 +154,19 @@ class SlotTable:
             return self._painted.translate(values.ljust(_BYTE_VALUES, b"\0"))
         return bytes(self._spread(values))
 
+    def slots_with(self, node_id: int, count: int) -> int:
+        """Return the slots that have a node among the first ``count`` of their replica list (`hypercache.slots.slots_in`)."""
+        if self._painted:
+            return int.from_bytes(self.paint(bytes([node_id in order[:count] for order in self.orders])))
+        # A failover asks for every node, so a pass over all lists for each would be quadratic.
+        by_node = self._by_node.get(count)
+        if by_node is None:
+            by_node = self._by_node[count] = {each.node_id: array("H") for each in self.members}
+            for slot, order in enumerate(self.lists):
+                for node in order[:count]:
+                    by_node[node].append(slot)
+        return flags_of(by_node.get(node_id, ()))
+
     def replicas(self, slot: int, count: int) -> Replicas:
         """Return up to the first ``count`` nodes of a slot."""
         return self.lists[slot][:count]
@@ -149,16 +175,6 @@ class SlotTable:
     def is_uniform(self) -> bool:
         """Whether every node holds every slot."""
         return len(self.members) <= self.length
-
-
-def _first_spread(ranks: Replicas, zones: dict[int, int], length: int) -> Replicas:
-    """Return the first nodes of `spread_over_zones`. With enough zones, that needs only a few of the nodes."""
-    firsts: dict[int, int] = {}
-    for rank in ranks:
-        firsts.setdefault(zones[rank], rank)
-        if len(firsts) == length:
-            return tuple(firsts.values())
-    return tuple(spread_over_zones(ranks, zones)[:length])
 
 
 def _ranked_tokens(ordered: list[RingMember]) -> list[int]:
@@ -170,24 +186,45 @@ def _ranked_tokens(ordered: list[RingMember]) -> list[int]:
     return tokens
 
 
-def _walk(tokens: list[int], length: int, bounds: list[int]) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """Yield the length and the node ranks of each run of slots with the same replicas.
+def _walk(
+    tokens: list[int], length: int, bounds: list[int], zones: Mapping[int, int] | None = None
+) -> Iterator[tuple[int, tuple[int, ...]]]:
+    """Yield the length and the node ranks of each run of slots with the same replicas. ``zones`` has the zone of each rank.
 
-    The ring is walked backwards: the list from a token on is its own node, followed by the list from the next token on. Each step
-    therefore costs one list length, however unequal the weights are.
+    The ring is walked backwards: the list from a token on has its own node, and otherwise only nodes of the list from the next
+    token on. That also holds with zones, because a node in front moves no other node forward in `spread_over_zones`. Each step
+    therefore costs one list length, whatever the weights and the number of nodes are.
     """
     mask = (1 << _RANK_BITS) - 1
-    ranks = list(dict.fromkeys(token & mask for token in tokens))[:length]
-    walked = 0
+    # The nodes of the current list, clockwise.
+    ranks = list(dict.fromkeys(token & mask for token in tokens))
+    chosen = set((ranks if zones is None else spread_over_zones(ranks, zones))[:length])
+    ranks = [rank for rank in ranks if rank in chosen]
+    left = SLOTS
     for token in reversed(tokens):
-        # Slots after this token belong to the tokens already walked.
-        after = SLOTS - bisect_right(bounds, token)
-        if after > walked:
-            yield after - walked, tuple(ranks)
-            walked = after
+        if bounds[left - 1] > token:
+            # Slots after this token belong to the tokens already walked.
+            before = bisect_right(bounds, token)
+            yield left - before, tuple(ranks if zones is None else spread_over_zones(ranks, zones))
+            left = before
+            if not left:
+                return
         rank = token & mask
-        if ranks[0] != rank:
-            ranks.remove(rank) if rank in ranks else ranks.pop()
-            ranks.insert(0, rank)
-    if walked < SLOTS:
-        yield SLOTS - walked, tuple(ranks)
+        if rank in ranks:
+            ranks.remove(rank)
+        ranks.insert(0, rank)
+        if len(ranks) > length:
+            ranks.remove(ranks[-1] if zones is None else _last_spread(ranks, zones))
+    yield left, tuple(ranks if zones is None else spread_over_zones(ranks, zones))
+
+
+def _last_spread(ranks: list[int], zones: Mapping[int, int]) -> int:
+    """Return the last node of `spread_over_zones`, in a third of its time."""
+    counts: dict[int, int] = {}
+    highest = last = 0
+    for rank in ranks:
+        zone = zones[rank]
+        count = counts[zone] = counts.get(zone, 0) + 1
+        if count >= highest:
+            highest, last = count, rank
+    return last

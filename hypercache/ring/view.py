@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import ne
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.slots import SLOTS, flags_of, slots_in
@@ -157,21 +158,21 @@ class View:
         """Return the slots of which this node is a replica in the current table, as a mask (`slots_in`)."""
         found = self._has.get(count)
         if found is None:
-            found = self._has[count] = _lists_with(self.table, self.own_id, count)
+            found = self._has[count] = self.table.slots_with(self.own_id, count)
         return found
 
     def slots_of(self, count: int) -> int:
         """Return the slots of which this node is a current or pending replica, as a mask (`slots_in`)."""
         found = self._own_slots.get(count)
         if found is None:
-            pending_slots = 0 if self.pending is None else _lists_with(self.pending, self.own_id, count)
+            pending_slots = 0 if self.pending is None else self.pending.slots_with(self.own_id, count)
             found = self._own_slots[count] = self.has(count) | pending_slots
         return found
 
     def shared_with(self, node_id: int, count: int) -> int:
         """Return the slots of which both this node and another are current or pending replicas (`slots_in`)."""
-        pending_slots = 0 if self.pending is None else _lists_with(self.pending, node_id, count)
-        return self.slots_of(count) & (_lists_with(self.table, node_id, count) | pending_slots)
+        pending_slots = 0 if self.pending is None else self.pending.slots_with(node_id, count)
+        return self.slots_of(count) & (self.table.slots_with(node_id, count) | pending_slots)
 
     def slots_to_own(self, count: int) -> int:
         """Return the slots of which this node becomes the primary under the running plan (`slots_in`)."""
@@ -217,7 +218,10 @@ class View:
         count = min(count, self.table.length)
         found = self._acting.get(count)
         if found is None:
-            found = self._acting[count] = tuple([self._first(order[:count]) for order in self.table.orders])
+            live = self.live
+            # Nearly all lists begin with a live node. Testing for that first takes a fifth of the time.
+            primaries = [order[0] if order and order[0] in live else self._first(order[:count]) for order in self.table.orders]
+            found = self._acting[count] = tuple(primaries)
         return found
 
     def is_uniform(self, count: int) -> bool:
@@ -312,13 +316,10 @@ def changed_slots(before: View, after: View) -> int:
     return changed
 
 
-def _lists_with(table: SlotTable, node_id: int, count: int) -> int:
-    """Return the slots that have a node among the first ``count`` of their replica list."""
-    return int.from_bytes(table.paint(bytes([node_id in order[:count] for order in table.orders])))
-
-
 def _differing(before: SlotTable, old: Sequence[Any], after: SlotTable, new: Sequence[Any]) -> int:
     """Return the slots whose values differ between two tables. ``old`` and ``new`` have one value per list."""
+    if before is after:
+        return int.from_bytes(before.paint(bytes(map(ne, old, new))))
     numbers = {value: number for number, value in enumerate(dict.fromkeys((*old, *new)))}
     found = 0
     for shift in range(0, len(numbers).bit_length(), 8):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import random
-from itertools import chain, pairwise, repeat
+from itertools import chain, pairwise, product, repeat
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import xxhash
@@ -15,8 +16,11 @@ from hypothesis import strategies as st
 from hypercache.limits import VNODES_COUNT
 from hypercache.ring import RingMember, SlotTable, difference, node_hash
 from hypercache.ring.table import _walk, positions_of
-from hypercache.slots import SLOTS, Placement
+from hypercache.slots import SLOTS, Placement, flags_of, spread_over_zones
 from tests.ring import second_ring
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 VECTORS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 
@@ -170,3 +174,39 @@ def test_very_unequal_weights_cost_no_long_walks() -> None:
     members = [RingMember(1, 4096), RingMember(2, 1), RingMember(3, 1)]
     table = SlotTable.of(members, 3)
     assert {len(replicas) for replicas in table.lists} == {3}
+
+
+@given(st.sampled_from(Placement), weights, st.integers(1, 10), st.integers(2, 5), some_slots, st.randoms())
+@settings(max_examples=30, deadline=None)
+def test_a_list_is_the_start_of_all_nodes_clockwise_spread_over_their_zones(
+    placement: Placement, weights: dict[int, int], length: int, zone_count: int, slots: list[int], rng: random.Random
+) -> None:
+    zones = {node_id: rng.randrange(zone_count) for node_id in weights}
+    table = SlotTable.of([RingMember(node_id, weights[node_id], zone) for node_id, zone in zones.items()], length, placement)
+    ring = second_ring.positions(weights)
+    for slot in slots:
+        clockwise = second_ring.replicas(ring, slot, len(weights), in_order=placement == Placement.IN_ORDER)
+        assert list(table.lists[slot]) == spread_over_zones(clockwise, zones)[:length]
+
+
+@pytest.mark.parametrize("zone_count", [2, 3])
+def test_the_cost_of_a_list_does_not_grow_with_the_number_of_nodes(zone_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    lengths = []
+
+    def counting(*args: Any) -> Iterator[tuple[int, tuple[int, ...]]]:
+        for count, ranks in _walk(*args):
+            lengths.append(len(ranks))
+            yield count, ranks
+
+    monkeypatch.setattr("hypercache.ring.table._walk", counting)
+    SlotTable.of([RingMember(node_id, 4, node_id % zone_count) for node_id in range(1, 201)], 3, Placement.IN_ORDER)
+    assert set(lengths) == {3}
+
+
+@pytest.mark.parametrize("count", [3, 40])
+def test_the_slots_of_a_node_are_those_whose_lists_have_it(count: int) -> None:
+    members = some_members(random.Random(count), count)
+    table = SlotTable.of(members, 3)
+    for node_id, replicas in product((members[0].node_id, members[-1].node_id, 1), (1, 3)):
+        expected = flags_of(slot for slot, order in enumerate(table.lists) if node_id in order[:replicas])
+        assert table.slots_with(node_id, replicas) == expected
