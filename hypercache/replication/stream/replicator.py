@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from operator import attrgetter
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -61,7 +61,6 @@ if COMPILED:
     from hypercache.core import _compiled
 
 _log = Logger()
-_IS_OVERFLOWED: Final = attrgetter("feed.overflowed")
 _SETTLE_PERIOD: Final = 8
 _POSITIONS_PER_MS: Final = 1 << 16
 _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
@@ -165,7 +164,9 @@ class RingReplicator(Sink):
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
+        # The compiled core's plan for each store. Every member in a plan is steady until `_forget_plans`.
         self._plans: dict[Store, Any] = {}
+        self._unplanned: dict[Store, list[int]] = {}  # the peers that need a store's changes, but are not in its plan
         self._sender: Any = None
         if COMPILED:
             self._sender = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
@@ -207,8 +208,11 @@ class RingReplicator(Sink):
                 self.tracer.replicates = True
 
     def _has_work(self) -> bool:
-        """Return True if there is work even without new changes: a traced change has completed, or a feed has overflowed."""
-        return bool(self.traced.traces) or any(map(_IS_OVERFLOWED, self._peers.values()))
+        """Return True if there is work even without new changes: a traced change has completed.
+
+        Every read from a socket asks, so it must not look at each peer. Whatever overflows a feed also schedules a send.
+        """
+        return bool(self.traced.traces)
 
     # Link events
 
@@ -438,7 +442,7 @@ class RingReplicator(Sink):
     def _queue_collected(self, served: Container[int] = ()) -> None:
         """Move the collected keys to the feeds of the members that hold their slots, except those in ``served``."""
         collected, self._collected = self._collected, []
-        if collected:
+        if collected and (not served or self.traced.traces):
             self._forget_plans()
         for store, whole, deadlines in collected:
             name, count = store.name, self.replicas_of(store)
@@ -449,6 +453,7 @@ class RingReplicator(Sink):
             for targets in {**spread, **spread_deadlines}:
                 for node_id in targets:
                     if node_id not in served:
+                        self._forget_plans_with(node_id)
                         self._peer_of(node_id).feed.changed(name, spread.get(targets, {}), spread_deadlines.get(targets, {}))
             for peer in self._peers.values():
                 if not peer.feed.extended:
@@ -494,11 +499,16 @@ class RingReplicator(Sink):
 
     def _plan_of(self, store: Store) -> tuple[Any, bool]:
         """Return the compiled core's plan for a store's steady members, or None, and whether no other peer needs the changes."""
-        count = self.replicas_of(store)
-        plan = self._plans.get(store)
+        plan, peers = self._plans.get(store), self._peers
         if plan is not None and plan.replicas == store.replicas:
-            return plan, True
-        view, peers = self.ring.view.of(store.name), self._peers
+            unplanned = self._unplanned[store]
+            if not any(node_id in peers and peers[node_id].is_steady for node_id in unplanned):
+                return plan, not unplanned
+        if plan is not None:
+            self._forget_plans()
+        if store.conflict_resolver is not None:
+            return None, False
+        view, count = self.ring.view.of(store.name), self.replicas_of(store)
         common = view.common_targets(count)
         members = view.other_nodes() if common is None else common
         senders = {
@@ -506,20 +516,30 @@ class RingReplicator(Sink):
             for node_id in members
             if node_id in peers and peers[node_id].is_steady
         }
-        if not senders or store.conflict_resolver is not None:
+        if not senders:
             return None, False
-        plan = _compiled.ReplicationPlan(store, senders, view.targets_by(count) if common is None else None)
-        is_complete = len(senders) == len(members) and all(peer.feed.extended for peer in peers.values())
-        if is_complete:
-            self._plans[store] = plan
-        return plan, is_complete
+        plan = self._plans[store] = _compiled.ReplicationPlan(store, senders, view.targets_by(count) if common is None else None)
+        base_peers = (node_id for node_id, peer in peers.items() if not peer.feed.extended)
+        self._unplanned[store] = [*(node_id for node_id in members if node_id not in senders), *base_peers]
+        return plan, not self._unplanned[store]
 
     def _forget_plans(self) -> None:
         """Invalidate the plans, because a member may no longer be steady. Their senders see that the old dict is empty."""
         self.changes.plans.clear()
         if self._plans:
             self._plans.clear()
-            self._plans = {}
+            self._plans, self._unplanned = {}, {}
+
+    def _forget_plans_with(self, node_id: int) -> None:
+        """Invalidate the plans if one has a member whose feed gets work. A member that lags is in none."""
+        if any(node_id in plan.senders for plan in self._plans.values()):
+            self._forget_plans()
+
+    def _poke_for(self, node_id: int) -> None:
+        """Like `poke`, for work of one member's feed."""
+        self._forget_plans_with(node_id)
+        if self._active:
+            self.changes.schedule_dispatch()
 
     def _send_collected(self, *, requests_acks: bool = False) -> None:
         """Send the collected keys through the compiled core if they are all of one store, or else queue them."""
@@ -608,7 +628,6 @@ class RingReplicator(Sink):
         now_ms = self._now_ms()
         positions = None
         retry_at_ms = 0
-        more = False
         for peer in [*self._peers.values()]:
             feed = peer.feed
             if peer.link is None:
@@ -621,20 +640,19 @@ class RingReplicator(Sink):
                     feed.retry_now(now_ms)
                 if positions is None and not is_suspended:
                     positions = self.next_round()
-                more |= peer.send(stores, now_ms, positions)
+                if peer.send(stores, now_ms, positions):
+                    self._poke_for(peer.node_id)
             elif feed.checks_keys and feed.is_in_sync:
                 feed.checks_keys = False
                 self._queued_before_drop.discard(peer.node_id)
-            if isinstance(feed, UnitFeed):
-                more |= feed.resume_units()
+            if isinstance(feed, UnitFeed) and feed.resume_units():
+                self._poke_for(peer.node_id)
             if feed.retry_at_ms:
                 retry_at_ms = min(retry_at_ms or feed.retry_at_ms, feed.retry_at_ms)
         if self.remote_eviction.is_due:
             # The evictions are sent with the next iteration's changes, ahead of the retries.
             for node_id in self.remote_eviction.work() & self._peers.keys():
                 self._peers[node_id].feed.retry_now(now_ms)
-            more = True
-        if more:
             self.poke()
         if retry_at_ms and (self._retry is None or not self._retry.active()):
             self._retry = self._clock.callLater(max(0.001, (retry_at_ms - now_ms) / 1000), self.poke)
@@ -651,12 +669,13 @@ class RingReplicator(Sink):
 
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
         feed = self._new_feed(extended, _RingMember(self, self._keyspace, node_id, extended=extended))
-        return PeerFeed(node_id, feed, self, schedule_flush=self.poke, settled=self._settled, now_ms=self._now_ms)
+        flush, settled = partial(self._poke_for, node_id), partial(self._settled, node_id)
+        return PeerFeed(node_id, feed, self, schedule_flush=flush, settled=settled, now_ms=self._now_ms)
 
-    def _settled(self, feed: Feed) -> None:
+    def _settled(self, node_id: int, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
         if feed.checks_keys or feed.overflowed or not feed.is_idle:
-            self.poke()
+            self._poke_for(node_id)
         self.progress.check_soon()
 
     def _peer_of(self, node_id: int) -> PeerFeed:

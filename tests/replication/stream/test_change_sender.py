@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from tests.cluster.network import Network
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
@@ -267,6 +271,42 @@ def test_fast_path_sends_nothing_in_special_states(net: Network, happen: Callabl
     happen(cluster)
     assert not cluster.send(b"later")
     assert (cluster.sent(), set(cluster.store.dirty)) == (before, set(cluster.keys))
+
+
+@pytest.mark.parametrize(("count", "replicas"), [(3, 3), (5, 3)])
+@pytest.mark.parametrize("lag", ["offline", "silent"])
+def test_the_plan_of_the_steady_members_is_kept_while_another_lags(
+    net: Network, count: int, replicas: int, lag: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Steady(net, count, replicas)
+    max_count = cluster.feed.window.max_count
+    if lag == "offline":
+        cluster.away(cluster.reader)
+    else:
+        net.cut(cluster.writer, cluster.reader)
+        cluster.feed.window.max_count = 2
+
+    def write(values: range) -> None:
+        for value in values:
+            for key in cluster.keys:
+                cluster.store.put(key, b"%d" % value)
+            cluster.writer.replication.changes.dispatch_if_changed()
+            net.run(0.03)
+
+    write(range(5))
+    plans = Mock(wraps=_compiled.ReplicationPlan)
+    monkeypatch.setattr(_compiled, "ReplicationPlan", plans)
+    write(range(5, 23))
+    assert cluster.feed.waiting
+    assert not plans.called
+    for key in cluster.keys:
+        assert all(node.store().get(key) == b"22" for node in cluster.holders(key) if node is not cluster.reader)
+    cluster.feed.window.max_count = max_count
+    cluster.back()
+    cluster.assert_same()
+    write(range(1))
+    assert len(plans.call_args.args[1]) == count - 1
+    cluster.assert_same()
 
 
 def test_sender_uses_the_current_ring_and_replica_count(net: Network) -> None:
