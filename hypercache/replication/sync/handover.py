@@ -183,7 +183,7 @@ class Handover:
         if not slots or source in self._failover.pending:
             return
         if source not in self._timeouts:
-            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, 0)
+            self._start_timer(source, 0)
         link = self._anti_entropy.replicator.link_to(source)
         if link is None:
             self._schedule_retry(source)
@@ -237,14 +237,22 @@ class Handover:
         self.compared += count
         self._compare(source)
 
-    def _time_out(self, source: int, pulled: int) -> None:
-        """Time out and serve without the old primary's data, unless it is busy or its job is beyond ``pulled`` slots."""
+    def _start_timer(self, source: int, pulled: int) -> None:
+        records = self._anti_entropy.records
+        self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, pulled, records)
+
+    def _time_out(self, source: int, pulled: int, records: int) -> None:
+        """Time out and serve without the old primary's data, unless it is busy or the job has made progress.
+
+        ``pulled`` and ``records`` are the job's slots and the node's synced records when the timer started.
+        """
         job, link = self._jobs.get(source), self._anti_entropy.replicator.link_to(source)
         if link is not None and self._clock.seconds() < link.busy_until:
-            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, pulled)
+            self._start_timer(source, pulled)
             return
-        if job is not None and job.pulled not in (0, pulled):
-            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, job.pulled)
+        # The old primary serves a pull within its rate limit, so that one pull can outlast the timer.
+        if job is not None and (job.pulled not in (0, pulled) or (job.is_pulling and self._anti_entropy.records != records)):
+            self._start_timer(source, job.pulled)
             return
         del self._timeouts[source]
         count = self._settle(source, self._by_source.get(source, 0))

@@ -100,6 +100,11 @@ class SyncJob:
             self._pulls.add(name, (slot,))
         self._begin()
 
+    @property
+    def is_pulling(self) -> bool:
+        """Whether a pull is in flight."""
+        return bool(self._pulls.in_flight)
+
     def abort(self) -> None:
         """Abort the job because the member has disconnected."""
         self._finish(in_sync=False)
