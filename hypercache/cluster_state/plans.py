@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -13,6 +13,10 @@ from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
+
+LASTING_PLANS_LEVEL: Final = 5
+"""The feature level from which a plan outlasts the failure of a ring member. Earlier releases do not name the ring version in their
+reports, and do not compare the slots that they gain again when they return."""
 
 
 class PlanData(msgspec.Struct, frozen=True):
@@ -39,6 +43,11 @@ def decode_plan(data: bytes) -> PlanData:
     if not all(0 <= slot < SLOTS for _, slot in plan.layout.anchors):
         raise MalformedMessageError("an anchor slot of a rebalancing plan is out of range")
     return plan
+
+
+def reported_view(state: ControlState) -> int:
+    """Return the ring version that a progress report must name to count; 0 if any does."""
+    return state.ring_version if state.has_quorum or state.feature_level >= LASTING_PLANS_LEVEL else 0
 
 
 def target_of(state: ControlState) -> tuple[RingMember, ...] | None:

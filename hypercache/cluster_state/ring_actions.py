@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan
-from hypercache.cluster_state.plans import PlanData, encode_plan, target_layout_of, target_of
+from hypercache.cluster_state.plans import LASTING_PLANS_LEVEL, PlanData, encode_plan, reported_view, target_layout_of, target_of
 from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_async, is_held_by_all
 from hypercache.cluster_state.state import MemberState, RingMember
 from hypercache.cluster_state.zones import supports_zones, with_zones
@@ -33,7 +33,7 @@ class PlanProgress(msgspec.Struct, frozen=True):
     slots_total: int = 0  # the slots that it gains
     records: int = 0  # records received for those slots
     bytes: int = 0  # bytes of those records
-    view: int = 0  # with quorum stores, the ring version that the report refers to; otherwise 0
+    view: int = 0  # the ring version that the report refers to (`hypercache.cluster_state.plans.reported_view`)
 
     @property
     def is_done(self) -> bool:
@@ -124,18 +124,28 @@ def _end_switch(state: ControlState, view: RingView) -> EndPlan | None:
 
 
 def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) -> bool:
-    """Return True if a plan is obsolete: a target node died or must leave, or a node that it removes is wanted again."""
+    """Return True if a plan is obsolete: a target node is lost or must leave, or a node that it removes is wanted again."""
     if any(each.zone for each in target) and not supports_zones(state):
         return True
     members = state.members
     for each in target:
         member = members.get(each.node_id)
-        if member is None or not member.may_own_slots or not member.is_alive:
+        if member is None or not member.may_own_slots or not (member.is_alive or _is_awaited(state, view, member)):
             return True
     kept = {each.node_id for each in target}
     # Each new leader restarts the down timers, so a node counts as back only if it is alive.
     back = (each.node_id for each in desired_ring(state, view) if each.node_id in members and members[each.node_id].is_alive)
     return any(state.in_ring(node_id) and node_id not in kept for node_id in back)
+
+
+def _is_awaited(state: ControlState, view: RingView, member: Member) -> bool:
+    """Return True if a plan continues while a target node is down, so that the other nodes keep what they have copied.
+
+    A new node is not awaited, because the next plan can begin without it at once. With quorum stores no node is: their writes also
+    need a majority of the target's replicas.
+    """
+    is_lasting = state.feature_level >= LASTING_PLANS_LEVEL and not state.has_quorum
+    return is_lasting and state.in_ring(member.node_id) and _stays(view, member)
 
 
 def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> EndPlan | None:
@@ -149,7 +159,7 @@ def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> E
         return None
     for each in target:
         member = state.members[each.node_id]
-        if not _is_ready(state, view, each.node_id):
+        if not (member.is_alive and _is_ready(state, view, each.node_id)):
             return None
         # The node has its gained slots. A node of the active ring reports its previous slots separately (`MemberLevel`).
         if state.in_ring(each.node_id) and not member.is_in_sync:
@@ -167,7 +177,7 @@ def _is_ready(state: ControlState, view: RingView, node_id: int) -> bool:
     # A report from an earlier boot or another ring version does not count.
     if plan is None or progress is None or (progress.plan, progress.boot) != (plan.index, member.boot):
         return False
-    return progress.is_done and (not state.has_quorum or progress.view == state.ring_version)
+    return progress.is_done and reported_view(state) in (0, progress.view)
 
 
 def _reason(state: ControlState, wanted: Sequence[RingMember], layout: Layout) -> str:

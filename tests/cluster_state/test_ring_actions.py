@@ -215,6 +215,29 @@ def test_a_death_in_the_target_aborts_a_plan(states: str, ring: str, plan: str, 
     assert wanted(states, ring, plan) == what
 
 
+@pytest.mark.parametrize(
+    ("states", "down_seconds", "view", "what"),
+    [
+        ("udu", OUT - 1, 9, None),
+        ("uru", OUT - 1, 9, None),
+        ("udu", OUT, 9, "abort"),
+        ("ulu", 0, 9, "abort"),
+        # The next plan can begin without a new node at once.
+        ("uud", 0, 9, "abort"),
+        ("uuu", 0, 9, "active"),
+        # The reports are older than the return of a member.
+        ("uuu", 0, 8, None),
+    ],
+)
+def test_from_level_5_a_plan_waits_for_a_ring_member_that_is_down(
+    states: str, down_seconds: float, view: int, what: str | None
+) -> None:
+    progress = {node_id: PlanProgress(PLAN, 5, 7, 7, view=view) for node_id in (1, 2, 3)}
+    state, ring_view = cluster(states, "12", "123", progress=progress, down_seconds={2: down_seconds})
+    action = next_ring_action(msgspec.structs.replace(state, feature_level=5, ring_version=9), ring_view)
+    assert (action and ("active" if action.done else "abort")) == what
+
+
 def test_plan_is_aborted_if_a_dropped_node_is_needed_again() -> None:
     assert wanted("uuu", "123", "12") == "abort"
     assert wanted("uuu", "123", "12", drained="3") is None

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from hypercache.limits import LAST_COPY_ABSENT_SECONDS
 from hypercache.roles.process.last_copy import LastCopy
+from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 
 if TYPE_CHECKING:
@@ -68,6 +69,30 @@ def test_a_new_node_is_ready_only_when_it_has_its_slots() -> None:
     cluster.wait_ready(4)
     assert cluster.world.log.state.in_ring(4)
     assert cluster.held(4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["restart", "empty_restart", "pause"])
+def test_a_plan_outlasts_the_failure_of_a_ring_member(fault: str) -> None:
+    cluster = SlowCopies("replication.rebalance_rate=20000", "replication.repair_interval=1")
+    cluster.world.add(0.0)
+    cluster.wait(lambda: cluster.held(4))
+    plan, copied = cluster.state.plan, cluster.held(4)
+    if fault == "pause":
+        cluster.pause(3)
+    else:
+        cluster.kill(3, durable=fault == "restart")
+    cluster.wait(lambda: not cluster.state.members[3].is_alive)
+    assert cluster.ask(1, b"MSET", *(part for key in KEYS for part in (key, key))) == b"OK"
+    cluster.run(5.0)
+    assert cluster.state.plan == plan
+    assert cluster.held(4) >= copied
+    (cluster.resume if fault == "pause" else cluster.start)(3)
+    cluster.wait(lambda: cluster.state.plan != plan)
+    assert cluster.state.in_ring(4)
+    for key in KEYS:
+        holders = cluster.world.table().lists[slot_of(key)]
+        assert [cluster.node(number).keyspace.stores["default"].get(key) for number in holders] == [key] * 3
 
 
 def test_a_drained_node_is_ready_without_slots() -> None:

@@ -29,6 +29,7 @@ from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.feature_level import level_refusal, recorded_capabilities
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.members import former_selves
+from hypercache.cluster_state.plans import reported_view
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import Sharding, format_node
@@ -465,7 +466,7 @@ class ControlPlane:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
             # the change waits until all nodes have applied it.
             self.consensus.send_commits()
-        if state.plan is not None and before.plan != state.plan:
+        if state.plan is not None and (before.plan, reported_view(before)) != (state.plan, reported_view(state)):
             # Deferred, because other components have yet to apply the plan.
             self._clock.callLater(0, self.report_progress)
         if affects_sharding(before, state) and self._reconciler is not None:

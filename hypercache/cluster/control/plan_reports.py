@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.cluster_state.plans import target_of
+from hypercache.cluster_state.plans import reported_view, target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.limits import PLAN_REPORT_SECONDS
 from hypercache.wire.messages import PlanReport
@@ -94,5 +94,4 @@ class PlanReports:
         if all(each.node_id != self._node_id for each in reporters):
             return None
         stats = self.stats(state.plan.index)
-        view = state.ring_version if state.has_quorum else 0
-        return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, view)
+        return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, reported_view(state))

@@ -176,8 +176,8 @@ class CatchUp:
         self._orphans = orphans
         in_sync = self._in_sync
         if syncing and not self._syncing:
-            for node_id in in_sync:
-                in_sync[node_id] &= gained
+            # This node may have missed changes, also to the slots that it has received for a plan.
+            in_sync.clear()
             self._reported = False
         if gained != self._gained:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
