@@ -763,6 +763,10 @@ BUSY_TIMEOUT_SECONDS: Final = 10.0
 BUSY_RECENT_SECONDS: Final = 3.0
 BUSY_KEEPALIVE_SECONDS: Final = 60
 PLAN_REPORT_SECONDS: Final = 3.0
+# The cluster state records this many former rings. The members of further ones count as having any slot.
+FORMER_RINGS_MAX_COUNT: Final = 8
+# After a ring change or a sync, a node waits this long to report that it has no former slots. It exceeds PLAN_REPORT_SECONDS.
+FORMER_SLOTS_SECONDS: Final = 5.0
 # How long a command waits for a store to become sharded or unsharded. The switch itself continues.
 SHARDING_SWITCH_SECONDS: Final = 60.0
 # How long a node tries to record a store's use, and then how long it does not try. Commands meanwhile run on the sharded store.

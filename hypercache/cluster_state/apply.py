@@ -13,6 +13,7 @@ from hypercache.cluster_state import (
     definitions,
     failovers,
     feature_level,
+    former_rings,
     libraries,
     losses,
     members,
@@ -39,6 +40,7 @@ from hypercache.cluster_state.commands import (
     EmptyStore,
     EndPlan,
     FlushMetadata,
+    ForgetRings,
     FoundCluster,
     MapDatabase,
     MemberLevel,
@@ -80,7 +82,7 @@ def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Ap
     """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
     effect = remotes.standby_refusal(state, command) or _RULES[type(command)](state, command, index, when_ms)
     applied = _versioned(state, effect, index)
-    after = failovers.track(state, applied.state, command)
+    after = failovers.track(state, former_rings.track(state, applied.state, command), command)
     return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms))
 
 
@@ -149,4 +151,5 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     CopyFromRemote: lambda state, command, index, when_ms: remotes.copy_definitions(state, command, index),
     BeginPlan: lambda state, command, index, when_ms: rings.begin_plan(state, command, index),
     EndPlan: lambda state, command, index, when_ms: rings.end_plan(state, command),
+    ForgetRings: lambda state, command, index, when_ms: former_rings.forget(state, command),
 }

@@ -285,6 +285,12 @@ class EndPlan(_Command, frozen=True):
     view: int = 0
 
 
+class ForgetRings(_Command, frozen=True):
+    """Drop the records of former rings whose members no longer have their slots (`hypercache.cluster_state.former_rings`)."""
+
+    versions: tuple[int, ...]  # identify the records
+
+
 Command = (
     AddMember
     | AcceptLoss
@@ -316,6 +322,7 @@ Command = (
     | CopyFromRemote
     | BeginPlan
     | EndPlan
+    | ForgetRings
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

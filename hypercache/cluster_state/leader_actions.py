@@ -11,9 +11,18 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, RaiseFeatureLevel, RemoveMember, SetMemberState
+from hypercache.cluster_state.commands import (
+    BeginPlan,
+    EndPlan,
+    ForgetRings,
+    MemberLevel,
+    RaiseFeatureLevel,
+    RemoveMember,
+    SetMemberState,
+)
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.feature_level import Announcement, next_raise
+from hypercache.cluster_state.former_rings import next_forgetting
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import UNITS, MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import workers_among
@@ -65,7 +74,7 @@ class ChangeGroup(msgspec.Struct, frozen=True):
     learners: tuple[int, ...]
 
 
-LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan | RaiseFeatureLevel
+LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan | RaiseFeatureLevel | ForgetRings
 
 
 def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderAction | None:
@@ -82,7 +91,18 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         or _remove_drained(state, view)
         or _dismiss_worker(state)
         or next_raise(state, view.announced)
+        or _forget_rings(state, view)
     )
+
+
+def _forget_rings(state: ControlState, view: GroupView) -> ForgetRings | None:
+    """Forget the former rings whose members have all reported the drop of their slots, in this ring version and boot."""
+    reported = {
+        node_id
+        for node_id, each in view.progress.items()
+        if node_id in state.members and (each.plan, each.boot, each.view) == (0, state.members[node_id].boot, state.ring_version)
+    }
+    return next_forgetting(state, reported)
 
 
 # Member states

@@ -182,6 +182,15 @@ class Plan(msgspec.Struct, frozen=True):
     data: bytes  # the encoded plan (`hypercache.cluster_state.plans`)
 
 
+class FormerRing(msgspec.Struct, frozen=True):
+    """A placement that is no longer in use, whose slots its members may still have (`hypercache.cluster_state.former_rings`)."""
+
+    version: int  # the version of the state that recorded it; identifies the record
+    ring: tuple[RingMember, ...]
+    layout: Layout = Layout()
+    length: int = 0  # the length of its replica lists; 0 if its members may have any slot
+
+
 class LogPosition(msgspec.Struct, frozen=True, array_like=True):
     """A place in the log of a node's stores."""
 
@@ -304,6 +313,7 @@ class ControlState(msgspec.Struct, frozen=True):
     lineage_id: int = 0
     absences: Mapping[int, Absence] = {}  # by id
     remotes: Mapping[str, Remote] = {}  # by name
+    former_rings: tuple[FormerRing, ...] = ()  # oldest first; none below feature level 5
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -380,6 +390,7 @@ class _Stored(msgspec.Struct, frozen=True):
     lineage_id: int = 0
     absences: tuple[Absence, ...] = ()
     remotes: tuple[Remote, ...] = ()
+    former_rings: tuple[FormerRing, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -413,6 +424,7 @@ def encode_state(state: ControlState) -> bytes:
             lineage_id=state.lineage_id,
             absences=tuple(state.absences[node_id] for node_id in sorted(state.absences)),
             remotes=tuple(state.remotes[name] for name in sorted(state.remotes)),
+            former_rings=state.former_rings,
         )
     )
 
@@ -451,4 +463,5 @@ def decode_state(data: bytes) -> ControlState:
         lineage_id=stored.lineage_id,
         absences={each.node_id: each for each in stored.absences},
         remotes={each.name: each for each in stored.remotes},
+        former_rings=stored.former_rings,
     )

@@ -34,6 +34,7 @@ from hypercache.cluster_state.state import (
     Absence,
     ControlState,
     FailoverRecord,
+    FormerRing,
     Layout,
     LogPosition,
     MemberState,
@@ -116,6 +117,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         data_losses=2,
         lineage_id=7,
         absences={3: Absence(3, 1, in_outage=True)},
+        former_rings=(FormerRing(5, state.ring, Layout(("db1",)), 3),),
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

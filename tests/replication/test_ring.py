@@ -35,7 +35,7 @@ KEYS = [b"key:%d" % number for number in range(200)]
 @pytest.fixture
 def settling(monkeypatch: pytest.MonkeyPatch) -> float:
     """Shorten the tombstone settle time. Return the number of seconds within which tombstones are then collected."""
-    monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 6000)
+    monkeypatch.setattr("hypercache.replication.sync.deletion_horizon._SETTLE_MS", 6000)
     return 20.0
 
 

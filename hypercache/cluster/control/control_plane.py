@@ -642,10 +642,9 @@ class ControlPlane:
             self._reconciler.suspected(link.node_id, message)
 
     def _reported(self, sender: int, report: PlanReport) -> None:
-        if self._reconciler is not None:
-            self._reconciler.plans.record(sender, report)
-            if report.slots_done >= report.slots_total:
-                self._reconciler.schedule_check()
+        is_new = self._reconciler is not None and self._reconciler.plans.record(sender, report)
+        if self._reconciler is not None and is_new and report.plan and report.slots_done >= report.slots_total:
+            self._reconciler.schedule_check()
 
     def member_busy(self, node_id: int) -> None:
         """Note that a member has reported to be busy (`Raft.busy`)."""

@@ -1,9 +1,13 @@
-"""Rebalancing progress reports. Nodes send one to the leader at every heartbeat, and it keeps them for a few seconds."""
+"""Rebalancing progress reports. Nodes send one to the leader at every heartbeat, and it keeps them for a few seconds.
+
+Between plans, a report on plan 0 says that the node has dropped its former slots (`hypercache.cluster_state.former_rings`).
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hypercache.cluster_state.former_rings import is_report_due
 from hypercache.cluster_state.plans import reported_view, target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.limits import PLAN_REPORT_SECONDS
@@ -33,9 +37,11 @@ class PlanReports:
         clock: IReactorTime,
         send: Callable[[int, Message], None],
         interval: float,  # seconds between reports; the heartbeat interval
+        has_former_slots: Callable[[], bool] = bool,
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
         self.stats = stats
+        self._has_former_slots = has_former_slots
         self._node_id = node_id
         self._state = state
         self._clock = clock
@@ -61,13 +67,16 @@ class PlanReports:
                 ),
             )
 
-    def record(self, sender: int, report: PlanReport) -> None:
-        """Record a member's report under its committed boot number."""
+    def record(self, sender: int, report: PlanReport) -> bool:
+        """Record a member's report under its committed boot number. Returns False if it only repeats the last one."""
         member = self._state().members.get(sender)
-        if member is not None:
-            done, total = report.slots_done, report.slots_total
-            progress = PlanProgress(report.plan, member.boot, done, total, report.records, report.bytes, report.view)
-            self._reports[sender] = (self._clock.seconds(), progress)
+        if member is None:
+            return False
+        done, total = report.slots_done, report.slots_total
+        progress = PlanProgress(report.plan, member.boot, done, total, report.records, report.bytes, report.view)
+        known = self._reports.get(sender)
+        self._reports[sender] = (self._clock.seconds(), progress)
+        return known is None or known[1] != progress
 
     def progress(self) -> dict[int, PlanProgress]:
         """Return each node's progress on the current plan, from the unexpired reports."""
@@ -87,8 +96,11 @@ class PlanReports:
         state = self._state()
         target = target_of(state)
         member = state.members.get(self._node_id)
-        if state.plan is None or target is None or member is None:
+        if member is None:
             return None
+        if state.plan is None or target is None:
+            is_done = is_report_due(state, self._node_id) and not self._has_former_slots()
+            return PlanProgress(0, member.boot, view=state.ring_version) if is_done else None
         # With quorum stores, nodes that lose slots report too: they are primaries until the plan ends.
         reporters = (*target, *state.ring) if state.has_quorum else target
         if all(each.node_id != self._node_id for each in reporters):

@@ -21,6 +21,7 @@ from hypercache.cluster_state.commands import (
     Command,
     ConfirmFailover,
     EndPlan,
+    ForgetRings,
     FoundCluster,
     MemberLevel,
     RaiseFeatureLevel,
@@ -109,7 +110,15 @@ class Reconciler:
         self.suspects: frozenset[int] = frozenset()
         self._data = data or DataPlane()
         # The nodes' progress on the current rebalancing plan.
-        self.plans = PlanReports(group.raft.node_id, state, self._data.plan_stats, clock=clock, send=send, interval=interval)
+        self.plans = PlanReports(
+            group.raft.node_id,
+            state,
+            self._data.plan_stats,
+            clock=clock,
+            send=send,
+            interval=interval,
+            has_former_slots=self._data.has_former_slots,
+        )
         # Returns whether this boot of the node has all the data that the active ring assigns to it (consistency.md, rule 6).
         self.is_in_sync = is_in_sync
         # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
@@ -406,7 +415,7 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
-            log = _log.debug if isinstance(command, ReportUnsaved | ReportPlugins) else _log.info
+            log = _log.debug if isinstance(command, ReportUnsaved | ReportPlugins | ForgetRings) else _log.info
             log("cluster change: {what}", what=_describe(command, self._state()))
         else:
             self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
@@ -478,4 +487,6 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
+    if isinstance(command, ForgetRings):
+        return "the nodes have dropped the slots of former rings"
     return str(command)

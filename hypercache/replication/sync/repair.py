@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
-from itertools import compress
+from itertools import compress, repeat
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +21,7 @@ from hypercache.limits import (
     ANTI_ENTROPY_DIGESTS_COUNT,
     ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
     ANTI_ENTROPY_SLICE_COUNT,
+    FORMER_SLOTS_SECONDS,
     REPAIR_DOUBT_SECONDS,
     REPAIR_JOINT_SLOTS_COUNT,
     REPAIR_LOOK_SECONDS,
@@ -29,7 +30,6 @@ from hypercache.limits import (
     REPAIR_STRIKES_COUNT,
     REPAIR_SUSPECTS_MAX_COUNT,
     REPAIR_TICK_SECONDS,
-    TOMBSTONE_SETTLE_SECONDS,
 )
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -47,17 +47,19 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerLink
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.replication.sync.job import SyncJob
-    from hypercache.ring import Replicas, View
+    from hypercache.ring import SlotTable, View
     from hypercache.store import Store
     from hypercache.wire import Message
 
-_SETTLE_MS: Final = int(TOMBSTONE_SETTLE_SECONDS * 1000)
 _PLANNED_SLOTS_COUNT: Final = 256
 _PLANNED_STEPS_COUNT: Final = 16
 """Slots per planning step, and planning steps per tick."""
 
 _Chunk = tuple[str, Sequence[int], Sequence[int], bool]
 """(store, slots, the members that hold them, whether to use one joint digest)."""
+
+_Groups = dict[tuple[tuple[int, ...], frozenset[int]], list[int]]
+"""Slots by their other replicas, and by the members that may have their data (`DeletionHorizon.tables_of`)."""
 
 
 class Repair:
@@ -100,14 +102,16 @@ class Repair:
         self._planning: Generator[None, None, None] | None = None
         # The slots of this round, and those in `_chunks`. The pace is in slots, because a chunk may be split.
         self._total = self._queued = 0
-        # Cache until the ring changes, by view and replication factor: this node's primary slots, grouped by their other replicas.
-        self._planned: dict[tuple[View, int], dict[Replicas, list[int]]] = {}
+        # Cache until the ring changes: this node's primary slots, by the arguments of `_group`.
+        self._planned: dict[tuple[View, int, tuple[SlotTable, ...]], _Groups] = {}
         self._planned_by: View | None = None  # the ring that this round was planned with
+        self._unsettled_at = -inf  # when the ring last changed or `has_former_slots` saw a sync, in reactor time
+        self._dropped_ms = 0  # when a slot was last dropped, in Unix milliseconds
         # Number of requests in flight.
         self._open = 0
-        # For this round: by store, the stamp up to which tombstones of in-sync slots are collected; and by store and slot, one bit
-        # for each target not yet seen in sync (created when the first one is).
-        self._stamps: dict[str, int] = {}
+        # For this round, by store and slot: the stamp up to which its tombstones are collected once it is in sync; and one bit for
+        # each target not yet seen in sync (created when the first one is).
+        self._stamps: dict[str, dict[int, int]] = {}
         self._unseen: dict[str, dict[int, int]] = {}
         # By store and slot: the stamp up to which all replicas were seen in sync. It is sent to them.
         self._settled: dict[str, dict[int, int]] = {}
@@ -141,7 +145,22 @@ class Repair:
             if node_id != NO_NODE and self._replicator.link_to(node_id) is not None:
                 self._anti_entropy.repair_slots(node_id, [(store.name, slot)], self._repaired)
 
+    def has_former_slots(self, unsaved_since_ms: int) -> bool:
+        """Return whether this node has data of slots that it does not hold, or may yet get some.
+
+        ``unsaved_since_ms`` is since when its disk lacks deletions, or 0.
+        """
+        now = self._anti_entropy.clock.seconds()
+        if any(job.slots for jobs in self._anti_entropy.jobs.values() for job in jobs):
+            # The sync may have begun under a former ring.
+            self._unsettled_at = now
+        if now < self._unsettled_at + FORMER_SLOTS_SECONDS or 0 < unsaved_since_ms <= self._dropped_ms:
+            return True
+        view = self._replicator.ring.view
+        return any(self._former_slots(store, view.of(name)) for name, store in self._keyspace.stores.items() if store.log is None)
+
     def _ring_changed(self, old: View, new: View) -> None:
+        self._unsettled_at = self._anti_entropy.clock.seconds()
         self._planned.clear()
         # The new replicas of each slot must first be seen in sync.
         if old.tables != new.tables or old.primaries is not new.primaries or not new.has_same_primaries(old):
@@ -193,7 +212,7 @@ class Repair:
         return self._queued > left
 
     def _update_tombstone_collection(self) -> None:
-        """Collect tombstones by age only while no member is offline, since it could resurrect the records."""
+        """Collect tombstones by age only while no member is offline. They are queued by age, not by slot."""
         forgets = self._deletions.seen_until() is None
         for store in self._keyspace.stores.values():
             if is_synced(store):
@@ -203,33 +222,29 @@ class Repair:
         """Start a round: plan which slots to compare with which members, a few slots per step."""
         self.rounds += 1
         planned_by = self._planned_by = self._replicator.ring.view
-        limits = (int(self._wall() * 1000) - _SETTLE_MS, self._deletions.seen_until(), self._deletions.saved_until())
-        stamp = make_stamp(max(0, min(each for each in limits if each is not None)), 0)
+        horizon = self._deletions.now()
         for name, store in list(self._keyspace.stores.items()):
             if store.log is not None:
                 continue
             stored = self.stored_until(store)
-            self._stamps[name] = stamp if stored is None else min(stamp, stored)
             self._unseen[name] = {}
             self._settled.setdefault(name, {})
+            stamps = self._stamps[name] = {}
             count = self._replicator.replicas_of(store)
             view = planned_by.of(name)
-            planned = self._planned.get((view, count))
+            key = view, count, self._deletions.tables_of(name, planned_by, horizon)
+            planned = self._planned.get(key)
             if planned is None:
-                planned = {}
-                for number, slot in enumerate(slots_in(int.from_bytes(view.owned_by(count)))):
-                    if not number % _PLANNED_SLOTS_COUNT:
-                        yield
-                    if members := view.targets(slot, count):
-                        planned.setdefault(members, []).append(slot)
+                planned = yield from _group(*key)
                 if planned_by is self._replicator.ring.view:
-                    self._planned[view, count] = planned
-            for members, slots in planned.items():
+                    self._planned[key] = planned
+            for (members, holders), slots in planned.items():
+                stamp = make_stamp(max(0, horizon.of(holders)), 0)
+                stamps.update(dict.fromkeys(slots, stamp if stored is None else min(stamp, stored)))
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
                 self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, True) for i in parts)
                 self._queued += len(slots)
-            moved = store.nonempty_slots() & ~view.slots_of(count)
-            if moved:
+            if moved := self._former_slots(store, view):
                 self._drop_slots(store, list(slots_in(moved)), view.primaries_by(count))
         self._total = self._queued
 
@@ -371,7 +386,7 @@ class Repair:
         if store is None or unseen is None:
             return
         view, count = self._replicator.ring.view.of(name), self._replicator.replicas_of(store)
-        stamp, settled = self._stamps[name], self._settled[name]
+        stamps, settled = self._stamps[name], self._settled[name]
         remembers = bool(store.tombstones)
         for slot in slots:
             left = unseen.get(slot, -1)
@@ -384,7 +399,7 @@ class Repair:
                 left = (1 << len(targets)) - 1
             unseen[slot] = left = left & ~(1 << targets.index(node_id))
             if not left:
-                settled[slot] = stamp
+                settled[slot] = stamp = stamps.get(slot, 0)
                 if remembers:
                     settle(store, slot, stamp)
 
@@ -393,13 +408,17 @@ class Repair:
         if store.name not in self._unseen:
             # The view has changed and changed back since the comparison began.
             return
-        stamp = self._stamps[store.name]
+        stamp = min(map(self._stamps[store.name].get, slots, repeat(0)))
         self._unseen[store.name].update(dict.fromkeys(slots, 0))
         self._settled[store.name].update(dict.fromkeys(slots, stamp))
         if store.tombstones:
             store.settle_slots(slots, stamp)
 
     # Slots that have moved away
+
+    def _former_slots(self, store: Store, view: View) -> int:
+        """Return the slots in which a store has data although this node does not hold them (`slots_in`)."""
+        return store.nonempty_slots() & ~view.slots_of(self._replicator.replicas_of(store))
 
     def _drop_slots(self, store: Store, slots: list[int], primaries: tuple[int, ...]) -> None:
         """Drop the slots that this node no longer holds, once their primary has all local data."""
@@ -426,9 +445,22 @@ class Repair:
             if not view.holds(slot, count) and primaries[slot] == primary:
                 self._replicator.changes.drop_slot(store, slot)
                 self.dropped += 1
+                self._dropped_ms = int(self._wall() * 1000)
         if slots:
             self._anti_entropy.slices.add(partial(self._drop, store, primary, slots))
         return ANTI_ENTROPY_SLICE_COUNT
+
+
+def _group(view: View, count: int, tables: tuple[SlotTable, ...]) -> Generator[None, None, _Groups]:
+    """Group this node's primary slots that have other replicas, a few per step. A group shares its tombstone limit."""
+    groups: _Groups = {}
+    for number, slot in enumerate(slots_in(int.from_bytes(view.owned_by(count)))):
+        if not number % _PLANNED_SLOTS_COUNT:
+            yield
+        if members := view.targets(slot, count):
+            holders = frozenset([node for table in tables for node in table.lists[slot]])
+            groups.setdefault((members, holders), []).append(slot)
+    return groups
 
 
 def _not_stored(store: Store) -> int | None:

@@ -222,6 +222,10 @@ class ShardingWiring(DataPlane):
         """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
         return 0 if self._local_log is None else self._local_log.unsaved_since()
 
+    def has_former_slots(self) -> bool:
+        """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
+        return self.replication.repair.has_former_slots(self.unsaved_since())
+
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0 if self._local_log is None else self._local_log.data_since()

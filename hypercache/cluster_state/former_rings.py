@@ -1,0 +1,107 @@
+"""The rings that are no longer in use, but whose slots some members may still have (consistency.md, rule 11).
+
+A member has data only in the slots that the active ring, the pending one or a former one gives it. So while it is down, only those
+slots must keep their tombstones. A former ring is forgotten when all its members report together that they have dropped its slots:
+until then, one that has not seen the change may still send them to the others.
+
+After an event that can put data elsewhere, the members that it concerns count as having any slot, until they have reported too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from hypercache.cluster_state.commands import AddMember, ForgetRings
+from hypercache.cluster_state.effects import Effect
+from hypercache.cluster_state.plans import target_layout_of, target_of
+from hypercache.cluster_state.state import FormerRing, RingMember
+from hypercache.limits import FORMER_RINGS_MAX_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable
+
+    from hypercache.cluster_state.commands import Command
+    from hypercache.cluster_state.state import ControlState, Member
+
+FORMER_RINGS_LEVEL: Final = 5
+"""The feature level from which former rings are recorded. Below it, every member may have any slot."""
+
+
+def track(before: ControlState, after: ControlState, command: Command) -> ControlState:
+    """Return the state after a command, with a record of the placement that the command has ended."""
+    if after is before or after.feature_level < FORMER_RINGS_LEVEL or not before.cluster_id:
+        return after
+    if nodes := _exposed_by(before, after, command):
+        return _with_any_slot(after, nodes)
+    if before.plan is None or after.plan is not None:
+        return after
+    active = after.ring, after.layout
+    ended = {(before.ring, before.layout), (target_of(before) or (), target_layout_of(before))} - {active}
+    if not ended:
+        return after
+    former = FormerRing(after.version, *ended.pop(), after.longest_list())
+    others = tuple(each for each in after.former_rings if replace(each, version=former.version) != former)
+    if sum(bool(each.length) for each in others) >= FORMER_RINGS_MAX_COUNT:
+        return _with_any_slot(after, (each.node_id for each in former.ring))
+    return replace(after, former_rings=(*others, former))
+
+
+def forget(state: ControlState, command: ForgetRings) -> Effect:
+    """Drop the records of former rings. One that was extended meanwhile has another version, and stays."""
+    kept = tuple(each for each in state.former_rings if each.version not in command.versions)
+    return Effect(state if kept == state.former_rings else replace(state, former_rings=kept))
+
+
+def has_base_peers(state: ControlState) -> bool:
+    """Return True if a member is a base peer. It may send any key to any node."""
+    return not all(each.extended for each in state.members.values())
+
+
+def is_report_due(state: ControlState, node_id: int) -> bool:
+    """Return True if a member's report that it has dropped its former slots could let the leader forget a ring."""
+    rings = ([*_members_of(state, former)] for former in state.former_rings)
+    return any(all(each.is_alive for each in ring) and any(each.node_id == node_id for each in ring) for ring in rings)
+
+
+def next_forgetting(state: ControlState, reported: Container[int]) -> ForgetRings | None:
+    """Return the command that forgets the rings whose members have all ``reported``, or None."""
+    versions = tuple(
+        former.version
+        for former in state.former_rings
+        if all(each.is_alive and each.node_id in reported for each in _members_of(state, former))
+    )
+    return ForgetRings(versions) if versions else None
+
+
+def _members_of(state: ControlState, former: FormerRing) -> Iterable[Member]:
+    """Yield the nodes of a ring that are still cache members. The data of a removed node never returns."""
+    found = (state.members.get(each.node_id) for each in former.ring)
+    return (each for each in found if each is not None and each.may_vote)
+
+
+def _exposed_by(before: ControlState, after: ControlState, command: Command) -> list[int]:
+    """Return the members that may have slots of no recorded ring after a command."""
+    is_raised = before.feature_level < FORMER_RINGS_LEVEL
+    is_shortened = after.longest_list() < before.longest_list()
+    if is_raised or is_shortened or (has_base_peers(before) and not has_base_peers(after)):
+        return [each.node_id for each in after.members.values() if each.may_vote]
+    member = after.members.get(command.node_id) if isinstance(command, AddMember) else None
+    if member is None or not member.may_vote:
+        return []
+    known = before.members.get(member.node_id)
+    if known is None and member.node_id not in before.removed:
+        # Its disk may have any keys.
+        return [member.node_id]
+    if known is not None and (known.boot, known.since_index) == (member.boot, member.since_index):
+        return []
+    # While it replays the log, it may sync with the others by a ring that is forgotten.
+    return [each.node_id for each in after.members.values() if each.may_vote and (each.is_alive or each is member)]
+
+
+def _with_any_slot(state: ControlState, nodes: Iterable[int]) -> ControlState:
+    """Return the state in which some more members may have any slot."""
+    known = (each.node_id for former in state.former_rings if not former.length for each in former.ring)
+    ring = tuple(RingMember(node_id, 0) for node_id in sorted(state.members.keys() & {*known, *nodes}))
+    return replace(state, former_rings=(*(each for each in state.former_rings if each.length), FormerRing(state.version, ring)))

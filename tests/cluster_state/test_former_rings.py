@@ -1,0 +1,121 @@
+"""The record of the slots that members may still have (consistency.md, rule 11)."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.cluster_state.commands import (
+    BeginPlan,
+    Code,
+    CreateStore,
+    DropStore,
+    EndPlan,
+    ForgetRings,
+    FoundCluster,
+    RaiseFeatureLevel,
+    RemoveMember,
+    SetMemberState,
+)
+from hypercache.cluster_state.former_rings import next_forgetting
+from hypercache.cluster_state.plans import PlanData, encode_plan
+from hypercache.cluster_state.state import Level, MemberState, RingMember
+from hypercache.limits import FORMER_RINGS_MAX_COUNT
+from hypercache.replication.sync.deletion_horizon import DeletionHorizon
+from tests.cluster_state.plane import CLUSTER, Plane, node
+
+
+class Rings(Plane):
+    """Four members, of which three are in the ring, without former rings."""
+
+    def __init__(self, level: int = 5) -> None:
+        super().__init__()
+        self.run(FoundCluster(CLUSTER, node(1), feature_level=level), *(node(each) for each in (2, 3, 4)))
+        self.plan((1, 2, 3))
+        self.forget()
+
+    def run(self, *commands) -> None:
+        assert [self.code(each) for each in commands] == [Code.OK] * len(commands)
+
+    def plan(self, nodes, *, done: bool = True, vnodes: int = 8) -> None:
+        self.run(BeginPlan("", encode_plan(PlanData(tuple(RingMember(each, vnodes) for each in nodes)))))
+        self.run(EndPlan(self.index, done=done))
+
+    def forget(self) -> None:
+        self.run(ForgetRings(tuple(each.version for each in self.state.former_rings)))
+
+    def former(self) -> list[list[int]]:
+        return [[each.node_id for each in former.ring] for former in self.state.former_rings if former.length]
+
+    def with_any_slot(self) -> list[int]:
+        return [each.node_id for former in self.state.former_rings if not former.length for each in former.ring]
+
+    def holds_back_everywhere(self, node_id: int) -> bool:
+        """Mark a member as down, and return whether the slots that it does not hold keep their tombstones an hour later."""
+        self.run(SetMemberState(node_id, MemberState.DOWN))
+        return DeletionHorizon(lambda: self.state, lambda: self.when_ms / 1000 + 3600, 10).now().of(()) < self.when_ms
+
+
+@pytest.mark.parametrize(("done", "former"), [(True, [1, 2, 3]), (False, [1, 2, 4])])
+def test_the_end_of_a_plan_records_the_ring_that_is_not_active(done: bool, former: list[int]) -> None:
+    rings = Rings()
+    rings.plan((1, 2, 4), done=done)
+    assert rings.former() == [former]
+    assert not rings.holds_back_everywhere(2)
+
+
+def test_a_ring_is_forgotten_only_when_all_its_members_report_or_are_removed() -> None:
+    rings = Rings()
+    rings.plan((1, 2, 4))
+    assert next_forgetting(rings.state, {1, 2, 4}) is None
+    assert next_forgetting(rings.state, {1, 2, 3})
+    rings.run(SetMemberState(3, MemberState.DOWN))
+    assert next_forgetting(rings.state, {1, 2, 3}) is None
+    rings.run(RemoveMember(3))
+    rings.run(next_forgetting(rings.state, {1, 2}))
+    assert not rings.state.former_rings
+
+
+def test_a_record_that_was_extended_after_the_reports_stays() -> None:
+    rings = Rings()
+    rings.run(node(5))
+    command = next_forgetting(rings.state, {5})
+    rings.run(node(6), command)
+    assert rings.with_any_slot() == [5, 6]
+
+
+def test_the_members_of_rings_beyond_the_limit_may_have_any_slot() -> None:
+    rings = Rings()
+    for vnodes in range(10, 12 + FORMER_RINGS_MAX_COUNT):
+        rings.plan((1, 2, 3), vnodes=vnodes)
+    assert len(rings.former()) == FORMER_RINGS_MAX_COUNT
+    assert rings.holds_back_everywhere(2)
+
+
+def test_a_restart_concerns_the_members_that_run() -> None:
+    rings = Rings()
+    rings.run(SetMemberState(3, MemberState.DOWN), SetMemberState(4, MemberState.DOWN), node(3, boot=2))
+    assert rings.with_any_slot() == [1, 2, 3]
+
+
+def test_shorter_replica_lists_concern_all_members() -> None:
+    rings = Rings()
+    rings.run(CreateStore("wide", Level.ASYNC, replicas=5), DropStore("wide"))
+    assert rings.with_any_slot() == [1, 2, 3, 4]
+
+
+def test_a_base_peer_concerns_all_members_also_after_its_removal() -> None:
+    rings = Rings()
+    rings.run(node(9, extended=False, boot=0))
+    assert rings.holds_back_everywhere(2)
+    rings.run(RemoveMember(9))
+    assert rings.with_any_slot() == [1, 2, 3, 4]
+
+
+def test_nothing_is_recorded_below_level_5_and_its_raise_concerns_all_members() -> None:
+    rings = Rings(level=4)
+    rings.plan((1, 2, 4))
+    rings.run(node(2, boot=2))
+    assert not rings.state.former_rings
+    assert rings.holds_back_everywhere(3)
+    rings.run(RaiseFeatureLevel(5, tuple((each.node_id, each.boot, 0) for each in rings.state.members.values())))
+    assert rings.with_any_slot() == [1, 2, 3, 4]
