@@ -95,6 +95,7 @@ class Membership:
         self._members: dict[int, Member] = {}
         # Weights in the active ring; None without consensus.
         self._weights: dict[int, int] | None = None
+        self._addresses: dict[int, str] = {}  # the committed addresses in the ring version `version`
         self._stopped = False
         self._connector = Connector(self, join, dialer=dialer, clock=clock)
         self._clock = clock
@@ -320,21 +321,31 @@ class Membership:
             if node_id == self.identity.node_id:
                 continue
             known = self._members.get(node_id)
-            address = _dialable(each.address)
             if known is None:
-                self._members[node_id] = Member(node_id, address, each.node_type, None, each.extended)
+                self._members[node_id] = Member(node_id, _dialable(each.address), each.node_type, None, each.extended)
                 continue
             known.extended = known.extended or each.extended
             known.node_type = each.node_type
-            if known.link is None and address:
+            if known.link is None and (address := _dialable(each.address)):
                 # For a linked node, the address from its Hello takes precedence.
                 known.address = address
         if version > self.version:
             self.version = version
             if members.keys() - {self.identity.node_id}:
                 self._remember_members()
+            self._announce_ring(state)
+
+    def _announce_ring(self, state: ControlState) -> None:
+        """Send a new ring to the peers that do not get the log. If all members sent it to all, a change would cost N³ bytes.
+
+        A new address goes to all peers, because one of them may need it to reach the leader.
+        """
+        before, self._addresses = self._addresses, {node_id: each.address for node_id, each in state.members.items()}
+        has_moved = any(before.get(node_id, address) != address for node_id, address in self._addresses.items())
+        informed = () if has_moved else {*state.voters, *state.learners}
+        if links := [link for link in self.links() if link.node_id not in informed]:
             update = self.ring()
-            for link in self.links():
+            for link in links:
                 link.send(update)
 
     def _adopt_level(self, level: int) -> None:
@@ -364,12 +375,14 @@ class Membership:
             return
         for node in update.nodes:
             known = self._members.get(node.node_id)
+            if known is not None and (known.link is not None or known.address == node.host):
+                continue
             address = _dialable(node.host)
             if known is None:
                 if node.node_id not in (0, self.identity.node_id) and len(self._members) + 1 < self._max_nodes:
                     self._members[node.node_id] = Member(node.node_id, address, NodeType.CACHE)
                     self._changed()
-            elif known.link is None and address and known.address != address:
+            elif address and known.address != address:
                 known.address = address
                 self._changed()
 
