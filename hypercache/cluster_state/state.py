@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from enum import IntEnum, StrEnum
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -25,6 +27,8 @@ ZONES: Final = 1 << 14
 
 UNSHARDED_STORES: Final = 1 << 14
 """The capability that every cache node and proxy needs before a store is unsharded."""
+
+_NODE_ID: Final = attrgetter("node_id")
 
 
 class MemberState(StrEnum):
@@ -334,7 +338,8 @@ class ControlState(msgspec.Struct, frozen=True):
 
     def in_ring(self, node_id: int) -> bool:
         """Return True if a node owns slots in the active ring."""
-        return any(each.node_id == node_id for each in self.ring)
+        index = bisect_left(self.ring, node_id, key=_NODE_ID)
+        return index < len(self.ring) and self.ring[index].node_id == node_id
 
     def has_capability(self, capability: int) -> bool:
         """Return True if all members except base peers have a capability."""

@@ -565,10 +565,14 @@ class ControlPlane:
     def _log_leadership(self) -> None:
         if self.consensus is None or self.consensus.stopped:
             return
-        status = self._group_status({})
-        voters = sorted({*status.voters, *status.outgoing}.intersection(status.unreachable))
-        leader = self._display_name(status.leader) if status.leader else ""
-        self._leader_log.update(leader, status.term, has_majority=status.has_majority, unreachable=self.state.format_nodes(*voters))
+        raft = self.consensus.raft
+        voters, outgoing = raft.configuration.voters, raft.configuration.outgoing
+        unreachable = sorted(each for each in {*voters, *outgoing} if each in self.state.members and not self.reaches(each))
+        status = GroupStatus(raft.node_id, voters=voters, outgoing=outgoing, unreachable=unreachable)
+        leader = self._display_name(raft.leader) if raft.leader else ""
+        self._leader_log.update(
+            leader, raft.term, has_majority=status.has_majority, unreachable=self.state.format_nodes(*unreachable)
+        )
 
     def _display_name(self, node_id: int) -> str:
         """Return a node's name and id. A node that has just joined knows the name only from the handshake."""

@@ -81,8 +81,8 @@ def unsupported_features(state: ControlState, own_id: int, *, level: int = 0, ho
     level = max(level, cluster_level(state))
     errors = {}
     for name, feature in FEATURES.items():
-        bit = feature.capability
-        lacking = [each for each in members if bit and each.node_type in feature.roles and not each.capabilities & bit]
+        bit = int(feature.capability or 0)
+        lacking = [each for each in members if not each.capabilities & bit and each.node_type in feature.roles] if bit else []
         if feature.level > level and (not bit or 0 < hold < feature.level):
             required = describe_level(feature.level)
             errors[name] = f"ERR {feature.description} require {required}; hypercache status shows what holds the cluster back"
