@@ -19,7 +19,7 @@ from hypercache.wire import Capability
 from tests.resp.exchange import EngineClient
 
 FIRST_RELEASE = int(Capability.STAMPS | Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING)
-BY_LEVEL = {"METADATA", "BACKUPS", "SPLICES", "EXTERNAL_REPLICAS"}  # these clusters have committed no level
+BY_LEVEL = {"METADATA", "BACKUPS", "SPLICES", "EXTERNAL_REPLICAS", "REMOTES"}  # these clusters have committed no level
 REFUSED = b"-ERR data types other than strings are not supported by cluster member old (2); finish the upgrade first\r\n"
 
 

@@ -38,7 +38,9 @@ from hypercache.cluster_state.state import (
     Layout,
     LogPosition,
     MemberState,
+    Remote,
     RingMember,
+    Role,
     Sharding,
     StoreSharding,
     Use,
@@ -117,6 +119,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         data_losses=2,
         lineage_id=7,
         absences={3: Absence(3, 1, in_outage=True)},
+        remotes={"west": Remote("west", 9, Role.SOURCE, ("10.1.0.1:7380",))},
         former_rings=(FormerRing(5, state.ring, Layout(("db1",)), 3),),
     )
     # Every field is set, so that a lost one is detected.
