@@ -215,22 +215,28 @@ class RemoteMember:
         """Describe all remotes by their latest summaries."""
         cluster, state, rows = self._cluster, self._state, []
         for _, remote in sorted(state.remotes.items()):
-            heard = self._heard.get(remote.pair_id)
+            heard, age_ms = self._heard.get(remote.pair_id), 0
             summary = Summary(remote.epoch) if heard is None else heard.summary
             if reason := hold_reason(state, remote):
                 summary = Summary(remote.epoch, HELD, reason)
             elif reason := self._offline_reason(remote):
                 summary = replace(summary, state=OFFLINE, reason=reason, is_covered=False)
-            databases = cluster.keyspace.databases
-            rows += rows_of(state, remote, databases, summary, complete_ms=self.complete_ms(remote), now_ms=cluster.now_ms())
+                age_ms = int(self._silence(remote) * 1000)
+            complete_ms = self.complete_ms(remote)
+            age_ms = max(age_ms, cluster.now_ms() - complete_ms if complete_ms else 0)
+            rows += rows_of(state, remote, cluster.keyspace.databases, summary, complete_ms=complete_ms, age_ms=age_ms)
         return rows
+
+    def _silence(self, remote: Remote) -> float:
+        """Return the seconds since the latest summary, or since the start of the epoch."""
+        heard, now = self._heard.get(remote.pair_id), self._cluster.clock.seconds()
+        return now - (self._known_since.get(remote.pair_id, now) if heard is None else heard.at)
 
     def _offline_reason(self, remote: Remote) -> str:
         """Return why the latest summary is outdated; empty if it is not."""
-        heard, now = self._heard.get(remote.pair_id), self._cluster.clock.seconds()
         if self._cluster.ring.suspects or self._cluster.ring.is_provisional:
             return "this node does not reach a majority of its cluster, which the replication requires"
-        if now <= (self._known_since.get(remote.pair_id, now) if heard is None else heard.at) + REMOTE_OFFLINE_SECONDS:
+        if self._silence(remote) <= REMOTE_OFFLINE_SECONDS:
             return ""
         if remote.role is Role.STANDBY:
             return "the source has not reported; it is out of reach, or has no majority"

@@ -49,12 +49,12 @@ def join_reports(state: ControlState, remote: Remote, databases: int, reports: M
 
 
 def rows_of(
-    state: ControlState, remote: Remote, databases: int, summary: Summary, *, complete_ms: int, now_ms: int
+    state: ControlState, remote: Remote, databases: int, summary: Summary, *, complete_ms: int, age_ms: int
 ) -> list[RemoteReport]:
-    """Describe each store of a remote. ``complete_ms`` is the latest that is known."""
+    """Describe each store of a remote. ``complete_ms`` is the latest that is known, and ``age_ms`` the time without progress."""
     names, rows = covered_stores(state, remote, databases), []
     # Nodes that report nothing cannot say how far behind they are.
-    unknown_lag_ms = 0 if summary.is_covered else max(1, now_ms - complete_ms if complete_ms else 0)
+    unknown_lag_ms = 0 if summary.is_covered else max(1, age_ms)
     for name in names:
         figures = summary.stores.get(name, StoreFigures())
         if is_numbered(name) and not (remote.stores or name == "default" or figures.sent_bytes or figures.lag_keys):

@@ -44,3 +44,12 @@ def test_recorded_time_follows_clocks_that_step_back() -> None:
         each.step_clocks(-100.0)
     source.run(2.0)
     assert 0 < forced_time(standby) < now_ms(source)
+
+
+def test_lag_at_an_offline_standby_grows_although_its_clock_is_behind() -> None:
+    source, standby = pair()
+    standby.step_clocks(-30.0)
+    source.run(2.0)
+    source.link.is_down = True
+    source.run(10.0)
+    assert status(standby)["default"]["lag-ms"] >= 10_000
