@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin.external_replicas import external_replicas_of
-from hypercache.admin.remotes import format_duration, grouped, is_copied, remotes_of, store_names
+from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
 from hypercache.limits import (
     HEALTH_CLOCK_OFFSET_SECONDS,
     HEALTH_EXPIRY_SECONDS,
@@ -213,20 +213,21 @@ def remote_reasons(rows: list[Row]) -> Iterator[Reason]:
             elif state != IN_SYNC:
                 # Without a complete copy, the lag does not say what the standby lacks.
                 text = f"{subject} is {state}" + (f", with a lag of {lag}" if row["complete_ms"] else "")
-                yield WARNING, f"{text}: {row['reason']}".removesuffix(": "), _remote_advice(row)
+                cause, remedy = cause_and_remedy(row)
+                yield WARNING, f"{text}: {cause}".removesuffix(": "), _remote_advice(row, remedy)
             elif row["lag_ms"] >= HEALTH_LAG_SECONDS * 1000:
                 advice = "check the bandwidth between the clusters, remote.rate at the source, and the load of the standby"
                 yield WARNING, f"{subject} has a replication lag of {lag}", advice
 
 
-def _remote_advice(row: Row) -> str:
-    force, resume = f"hypercache remote promote {row['name']} --force", f"hypercache remote resume {row['name']}"
+def _remote_advice(row: Row, remedy: str) -> str:
     if row["state"] == FULL:
         return "at the standby, add nodes or run CONFIG SET maxmemory with a higher limit"
     if row["state"] == HELD:
-        return f"remove that cause, or run {resume} to discard what only the standby has, or {force} at the standby to keep it"
+        # What repairs one cause discards data after another.
+        return remedy or "remove that cause (docs/guide/standby.md)"
     if row["role"] == "standby":
-        return f"check the source and the network; if the source is lost, run {force}"
+        return f"check the source and the network; if the source is lost, run hypercache remote promote {row['name']} --force"
     return f"check the standby and the network; if the standby is gone for good, run hypercache remote remove {row['name']}"
 
 

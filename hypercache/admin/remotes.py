@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -18,6 +19,17 @@ Row = dict[str, Any]
 
 _STATES: Final = (SYNCING, IN_SYNC, OFFLINE, FULL, HELD)
 _UNITS: Final = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
+_SHELL_COMMANDS: Final = {
+    "HYPERCACHE.REMOTE STATUS": "hypercache remote status",
+    "HYPERCACHE.NODE REMOVE": "hypercache node remove",
+    "PROMOTE with FORCE": "hypercache remote promote {} --force",
+    "PROMOTE": "hypercache remote promote {}",
+    "FORCE": "--force",
+    "RESUME": "hypercache remote resume {}",
+    "REMOVE it": "run hypercache remote remove {}",
+    "REMOVE that": "run hypercache remote remove {}",
+}
+_COMMAND: Final = re.compile(rf"(?<= )({'|'.join(map(re.escape, _SHELL_COMMANDS))})\b")
 
 
 def remote_stats(reports: Iterable[RemoteReport]) -> dict[str, Row]:
@@ -58,6 +70,17 @@ def grouped(rows: Iterable[Row], *fields: str) -> list[list[Row]]:
 def store_names(rows: list[Row]) -> str:
     """Return ``store a`` or ``stores a, b``."""
     return f"store{'s' * (len(rows) > 1)} {', '.join(row['store'] for row in rows)}"
+
+
+def with_shell_commands(text: str, name: str) -> str:
+    """Replace the RESP commands in a reason or an error by those of ``hypercache remote`` for the remote ``name``."""
+    return _COMMAND.sub(lambda found: _SHELL_COMMANDS[found[0]].format(name), text)
+
+
+def cause_and_remedy(row: Row) -> tuple[str, str]:
+    """Return the two parts of a row's reason. Only that of a `held` or `full` remote can have a remedy."""
+    cause, _, remedy = row["reason"].partition("; ") if row["state"] in (FULL, HELD) else (row["reason"], "", "")
+    return cause, with_shell_commands(f" {remedy}", row["name"]).strip()
 
 
 def format_duration(ms: int) -> str:

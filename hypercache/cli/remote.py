@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.text import Text
 
 from hypercache.admin.health import reasons_as_json, remote_reasons
-from hypercache.admin.remotes import format_duration, grouped, is_copied, store_names
+from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, store_names, with_shell_commands
 from hypercache.cli.client_port import client_options, connect
 from hypercache.cli.confirmation import YES_OPTION, confirm_loss
 from hypercache.cli.doctor import echo_finding
@@ -36,6 +36,7 @@ _REPORT_AGE_SECONDS: Final = 2.0
 """A change at the source takes up to this long to appear in the standby's report."""
 _HELD_SECONDS: Final = 5.0
 """How long a wait tolerates `held`, which the other cluster may still report just after RESUME."""
+_PORT_ADVICE: Final = "give the other cluster's remote.listen port; both need the same remote.key_file and remote_tls.ca"
 # 1 is for an error, and 2 for a usage error.
 _EXIT_STOPPED: Final = 3
 _EXIT_BEHIND: Final = 4
@@ -108,7 +109,8 @@ def promote(name: str, force: bool, yes: bool, as_json: bool, **port: Any) -> No
     else:
         click.echo(f"promoted {name}: this cluster is the source")
         click.echo("\n".join(_completeness(outcome["complete_ms"], outcome["syncing_slots"])))
-        click.echo(f"when the old source returns, back it up and run: hypercache remote resume {name}")
+        click.echo("the old source's other writes are lost, unless you back it up when it returns")
+        click.echo(f"to discard them and make it the standby, run: hypercache remote resume {name}")
 
 
 @remote.command()
@@ -125,7 +127,9 @@ def resume(name: str, yes: bool, as_json: bool, **options: Any) -> None:
             raise click.ClickException(f"remote {name} is not held; nothing was changed")
         _confirm(_resume_losses(held), yes=yes)
         _call(cluster, "RESUME", name)
-        _finish(cluster, name, "resumed", "the standby is being made equal to the source", seconds, as_json=as_json)
+        standby, source = _standby_and_source(held)
+        effect = f"{standby} is being made equal to {source}, and discards the keys and writes that only it has"
+        _finish(cluster, name, "resumed", effect, seconds, as_json=as_json)
 
 
 @remote.command()
@@ -138,7 +142,8 @@ def remove(name: str, as_json: bool, **port: Any) -> None:
     """
     with _connected(port) as cluster:
         _call(cluster, "REMOVE", name)
-        _finish(cluster, name, "removed", "if the other cluster is unreachable, run this command there too", None, as_json=as_json)
+        effect = "both clusters keep their data; if the other one is unreachable, run this command there too"
+        _finish(cluster, name, "removed", effect, None, as_json=as_json)
 
 
 @contextmanager
@@ -156,7 +161,10 @@ def _call(cluster: Connection, *arguments: str) -> Any:
         return reply
     if str(reply).startswith("ERR unknown command"):
         raise TransferError(f"{cluster.name} has no HYPERCACHE.REMOTE, which requires HyperCache 0.5.0")
-    raise TransferError(f"{cluster.name} refused: {str(reply).removeprefix('ERR ')}")
+    text = with_shell_commands(str(reply), arguments[1] if arguments[1:] else "NAME").removeprefix("ERR ")
+    if arguments[0] == "ADD" and text.startswith("cannot connect"):
+        text = f"{text} ({_PORT_ADVICE})"
+    raise TransferError(f"{cluster.name}: {text}")
 
 
 def _items(values: tuple[str, ...]) -> list[str]:
@@ -189,7 +197,7 @@ def _confirm(losses: list[str], *, yes: bool) -> None:
 
 def _promotion_losses(rows: list[Row]) -> list[str]:
     complete_ms = min(row["complete_ms"] for row in rows)
-    lines = _completeness(complete_ms, max(row["syncing_slots"] for row in rows))
+    lines = _hold_causes(rows) + _completeness(complete_ms, max(row["syncing_slots"] for row in rows))
     lag = f"; the lag is {_lag(rows)}" if complete_ms else ""
     lines.append(f"the source's other writes to {store_names(rows)} will be lost{lag}")
     if all(row["state"] in (IN_SYNC, SYNCING) for row in rows):
@@ -208,11 +216,20 @@ def _completeness(complete_ms: int, syncing_slots: int) -> list[str]:
     return lines
 
 
-def _resume_losses(held: list[Row]) -> list[str]:
+def _hold_causes(rows: list[Row]) -> list[str]:
+    held = (group[0] for group in grouped(rows, "state", "reason") if group[0]["state"] == HELD)
+    return [f"remote {row['name']} is held: {cause_and_remedy(row)[0]}" for row in held]
+
+
+def _standby_and_source(rows: list[Row]) -> tuple[str, str]:
     this, other = "this cluster", "the other cluster"
-    standby, source = (this, other) if held[0]["role"] == "standby" else (other, this)
+    return (this, other) if rows[0]["role"] == "standby" else (other, this)
+
+
+def _resume_losses(held: list[Row]) -> list[str]:
+    standby, source = _standby_and_source(held)
     return [
-        *(f"remote {group[0]['name']} is held: {group[0]['reason']}" for group in grouped(held, "reason")),
+        *_hold_causes(held),
         f"{standby} will be made equal to {source} in {store_names(held)}",
         f"the keys and writes that only {standby} has will be lost; to keep them, run hypercache backup on it first",
     ]
@@ -260,7 +277,7 @@ def _show_status(cluster: Connection, name: str | None, seconds: float | None, r
 
 
 def _wait_until_in_sync(cluster: Connection, name: str | None, seconds: float) -> tuple[list[Row], bool]:
-    """Return the last status, and whether the standby is in sync and has the writes from before this call.
+    """Return the last status, and whether the standby has a complete copy with the writes from before this call.
 
     A remote that stays held ends the wait, because it needs a decision. Raises TransferError if nothing is copied.
     """
@@ -284,4 +301,4 @@ def _has_caught_up(row: Row, waited_seconds: float) -> bool:
     """Under load the lag never reaches 0. It is enough that the oldest missing write was made during the wait."""
     if row["role"] == "standby":
         waited_seconds -= _REPORT_AGE_SECONDS
-    return bool(row["state"] == IN_SYNC and row["lag_ms"] < min(waited_seconds, HEALTH_LAG_SECONDS) * 1000)
+    return bool(row["state"] == IN_SYNC and row["complete_ms"] and row["lag_ms"] < min(waited_seconds, HEALTH_LAG_SECONDS) * 1000)

@@ -32,7 +32,9 @@ def _figures(row: Row) -> tuple[str, ...]:
     if not is_copied(row):
         return ("-",) * len(_FIGURES)
     complete = format_time(row["complete_ms"]) if row["complete_ms"] else "-"
-    return format_duration(row["lag_ms"]), f"{row['lag_keys']:,}", f"{row['syncing_slots']:,}", human(row["sent_bytes"]), complete
+    # A stopped remote without a complete copy cannot say how far behind it is.
+    lag = format_duration(row["lag_ms"]) if row["complete_ms"] or row["state"] in (IN_SYNC, SYNCING) else "-"
+    return lag, f"{row['lag_keys']:,}", f"{row['syncing_slots']:,}", human(row["sent_bytes"]), complete
 
 
 def format_time(unix_ms: int) -> str:

@@ -82,13 +82,14 @@ def standby_of(state: ControlState, besides: str = "") -> Remote | None:
 def hold_reason(state: ControlState, remote: Remote) -> str:
     """Return why no changes may be copied until an operator acts; empty if they may."""
     if remote.is_diverged:
-        return "the other cluster was promoted by force, and the former source may have writes that it lacks; RESUME discards them"
+        return "the former source was replaced by force, and may have unsent writes; back it up, and run RESUME to discard them"
     if remote.role is Role.STANDBY:
         return ""
     if (other := standby_of(state)) is not None:
-        return f"the source is now the standby of remote '{other.name}'"
+        return f"the source is now the standby of remote '{other.name}'; promote the source back, or remove this remote"
     if remote.losses != state.data_losses:
-        return "the source may have lost all copies of some keys; PROMOTE with FORCE keeps the standby's, and RESUME deletes them"
+        advice = "to keep the standby's copies, run PROMOTE with FORCE there; to delete them, run RESUME"
+        return f"the source may have lost all copies of some keys; {advice}"
     return ""
 
 

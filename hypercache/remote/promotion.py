@@ -51,7 +51,7 @@ class Promotions:
         await self._cluster.read()
         remote = self._cluster.remote(name)
         if remote.role is not Role.STANDBY:
-            raise RemoteError(f"this cluster is the source of remote '{name}' already; send PROMOTE to the standby")
+            raise RemoteError(f"this cluster is the source of remote '{name}' already; run PROMOTE at the standby")
         if (other := standby_of(self._cluster.state(), besides=name)) is not None:
             raise RemoteError(f"this cluster is also the standby of remote '{other.name}', and would stay read-only; REMOVE one")
         return remote
@@ -65,9 +65,9 @@ class Promotions:
         try:
             try:
                 opening = ensureDeferred(connection.open(remote.addresses))
-                await within(REMOTE_PROMOTE_SECONDS, cluster.clock, opening, "cannot connect to the source")
+                await within(REMOTE_PROMOTE_SECONDS, cluster.clock, opening, "timed out")
             except RemoteError as error:
-                raise RemoteError(f"{error}; {_UNCHANGED}. If the source is lost, use PROMOTE with FORCE") from None
+                raise RemoteError(f"the source is out of reach ({error}); {_UNCHANGED}. If it is lost, use FORCE") from None
             seconds = deadline - cluster.clock.seconds()
             request = StepDown(standing_of(remote), cluster.state().data_losses, seconds, cluster.now_ms())
             try:

@@ -1,17 +1,20 @@
 """A standby cluster in the health verdict, `doctor`, `/metrics` and INFO."""
 
+import re
 from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
 from click.testing import CliRunner
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from hypercache.admin.diagnosis import _remotes
-from hypercache.admin.health import assess
+from hypercache.admin.health import assess, remote_reasons
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.remotes import format_duration, remote_stats, remotes_of
 from hypercache.cli import main
+from hypercache.cluster_state.remotes import hold_reason
+from hypercache.cluster_state.state import ControlState, Remote, Role
 from hypercache.config import Settings
 from hypercache.net.metrics import MessageMetrics
 from hypercache.wire.messages import SCHEMA
@@ -46,7 +49,7 @@ def cluster_with(*reports_by_node):
             "hypercache remote promote dr --force",
         ),
         ({"state": "full", "lag_ms": 61_000}, "degraded", "is full, with a lag of 1 min 1 s", "CONFIG SET maxmemory"),
-        ({"state": "held", "reason": "why", "complete_ms": 0}, "degraded", "is held: why", "hypercache remote resume dr"),
+        ({"state": "held", "reason": "why", "complete_ms": 0}, "degraded", "is held: why", "remove that cause"),
     ],
 )
 def test_a_problem_has_one_reason_for_all_stores_and_nodes(changes, verdict, text, advice):
@@ -93,6 +96,17 @@ def test_info_has_a_line_per_store_without_the_free_text():
         b"remote_stores:1\r\nremote_store0:name=dr,store=default,role=source,state=in-sync,epoch=1,lag_ms=0,lag_keys=0,"
         b"syncing_slots=0,sent_bytes=2048,complete_ms=1800000000050\r\n"
     ) in client.run("INFO", "replication")
+
+
+@pytest.mark.parametrize(
+    ("changes", "commands"),
+    [({"role": Role.STANDBY, "is_diverged": True}, ["resume dr"]), ({"losses": 1}, ["promote dr --force", "resume dr"])],
+)
+def test_a_held_remote_is_advised_only_the_commands_for_its_cause(changes, commands):
+    reason = hold_reason(ControlState(), replace(Remote("dr", 1, Role.SOURCE, ("a:1",), ()), **changes))
+    ((_, text, advice),) = remote_reasons([asdict(replace(SOURCE, state="held", reason=reason))])
+    assert re.findall(r"hypercache remote (\w+ dr(?: --force)?)", advice) == commands
+    assert ";" not in text
 
 
 def test_durations_have_at_most_two_units():

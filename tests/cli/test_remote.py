@@ -107,8 +107,9 @@ def test_without_a_remote_status_succeeds_but_a_wait_fails(cluster):
         (lambda now: replace(SOURCE, lag_ms=8000 if now < 40 else 0), 40),
         (lambda now: replace(SOURCE, state="held" if now < 2 else "in-sync"), 2),
         (lambda _: STANDBY, 2),
+        (lambda now: replace(SOURCE, complete_ms=int(now >= 4)), 4),
     ],
-    ids=["an outage", "constant load", "an earlier write", "a high lag", "just resumed", "an old report at the standby"],
+    ids=["an outage", "constant load", "an earlier write", "a high lag", "just resumed", "an old report", "no complete copy"],
 )
 def test_a_wait_lasts_until_the_standby_has_the_earlier_writes(cluster, report_at, ends_at):
     cluster.report_at = lambda now: [report_at(now), RAFT_STORE]
@@ -178,6 +179,18 @@ def test_resume_names_the_cluster_that_loses_data(cluster, role, loser):
     warning = run("resume dr").stderr
     assert "is held: the cause" in warning
     assert f"that only {loser} has will be lost" in warning
+    assert run("resume dr --yes").stdout.startswith(f"resumed dr: {loser} is being made equal")
+
+
+def test_a_forced_promotion_of_a_held_standby_names_the_cause(cluster):
+    cluster.reports(replace(STANDBY, state="held", reason="the cause; the remedy", complete_ms=0, lag_ms=1))
+    assert run("promote dr --force").stderr.startswith("remote dr is held: the cause\nthis cluster has no complete copy\n")
+    assert "1 ms" not in run("status").stdout
+
+
+def test_an_address_that_does_not_answer_gets_advice(cluster):
+    cluster.reply = ReplyError("ERR cannot connect to a:1: it did not answer Hello")
+    assert "remote.listen" in run("add dr a:1").stderr
 
 
 def test_resume_is_not_sent_unless_its_loss_is_known(cluster):
@@ -188,12 +201,15 @@ def test_resume_is_not_sent_unless_its_loss_is_known(cluster):
 @pytest.mark.parametrize(
     ("error", "shown"),
     [
-        ("ERR the cause", "refused: the cause"),
-        ("ERR unknown command 'X'", "has no HYPERCACHE.REMOTE, which requires HyperCache 0.5.0"),
+        ("ERR no such store: 'RESUME'", ": no such store: 'RESUME'"),
+        ("ERR no such remote; HYPERCACHE.REMOTE STATUS lists them", ": no such remote; hypercache remote status lists them"),
+        ("ERR unknown; REMOVE it here too", ": unknown; run hypercache remote remove dr here too"),
+        ("ERR if it is lost, use FORCE", ": if it is lost, use --force"),
+        ("ERR unknown command 'X'", " has no HYPERCACHE.REMOTE, which requires HyperCache 0.5.0"),
     ],
 )
 def test_a_refusal_is_one_line(cluster, error, shown):
     cluster.reply = ReplyError(error)
     for line in ("add dr a:1", "promote dr", "remove dr"):
         result = run(line)
-        assert (result.exit_code, result.stdout, result.stderr) == (1, "", f"Error: cache:6379 {shown}\n")
+        assert (result.exit_code, result.stdout, result.stderr) == (1, "", f"Error: cache:6379{shown}\n")
