@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.limits import REMOTE_SILENCE_SECONDS
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for
 
@@ -229,3 +230,17 @@ def test_proxy_runs_the_commands_and_refuses_writes_itself() -> None:
     assert standby.ask(proxy, "SET", "key", "1") == b"OK"
     catch_up(standby)
     assert ask(source, "GET", "key") == b"1"
+
+
+def test_slot_is_syncing_until_the_standby_has_acknowledged_its_copy() -> None:
+    source, standby = regions(1, 1)
+    ask(source, "SET", "key", "1")
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    source.wait(lambda: status(source)["default"]["sent-bytes"], 30.0, 0.01)
+    source.link.is_down = True
+    assert (status(source)["default"]["state"], ask(standby, "GET", "key")) == ("syncing", None)
+    source.run(REMOTE_SILENCE_SECONDS + 1)
+    assert status(source)["default"]["syncing-slots"] == 1
+    source.link.heal()
+    wait_for(source, "in-sync")
+    assert ask(standby, "GET", "key") == b"1"

@@ -32,6 +32,7 @@ class Sent(msgspec.Struct):
     has_floor: bool
     asked: Asked | None
     is_partial: bool
+    copied: int = 0  # the slots whose copy it completes
 
 
 class CopiedStore:
@@ -58,6 +59,7 @@ class CopiedStore:
         self._waiting: dict[bytes, None] = {}  # the changed keys of the slots that stream
         self._held: defaultdict[int, dict[bytes, None]] = defaultdict(dict)  # those of the recorded slots
         self._held_count = 0
+        self._requeued_slots = 0  # those whose copy is in `_waiting`, because its section got no receipt
         self._unsent_changes = 0  # how many of these keys clients have changed, as opposed to those that a comparison has found
         self._changed_at: float | None = None  # of the oldest change in the recorder or in `_waiting`
         self._syncing_since = 0.0
@@ -199,7 +201,7 @@ class CopiedStore:
         section = Section(self.name, self.identity, self.is_whole)
         since = now if self._changed_at is None else self._changed_at
         sent = Sent(self._generation, since, list(self._waiting), has_floor=False, asked=None, is_partial=False)
-        self._waiting, self._changed_at = {}, None
+        self._waiting, self._changed_at, sent.copied, self._requeued_slots = {}, None, self._requeued_slots, 0
         if store is not None and store.floor > self._sent_floor and slots.assigned:
             section.floor, sent.has_floor, self._sent_floor = stamp_bytes(store.floor), True, store.floor
         if may_copy and now >= self._copies_after and not (store is not None and store.settles):
@@ -239,8 +241,10 @@ class CopiedStore:
             released.append(slot)
             if size >= REMOTE_STEP_BYTES and not is_atomic:
                 break
+        copied = flags_of(released)
+        sent.copied |= copied
         slots.put_off(flags_of(visited))
-        slots.stream(slots.ready & ~with_keys | flags_of(released))
+        slots.stream(slots.ready & ~with_keys | copied)
         self._is_partial = self.is_whole and bool(slots.syncing)
         sent.is_partial = sent.is_partial or self._is_partial
         self._pass_floor(sent.keys)
@@ -265,6 +269,7 @@ class CopiedStore:
             self._slots_changed()
         if sent.keys:
             self.encoder.forget(sent.keys)
+            self._requeued_slots |= sent.copied
             self._changed_at = min(sent.since, self._now() if self._changed_at is None else self._changed_at)
             self._keep(sent.keys)
 
@@ -326,4 +331,7 @@ class CopiedStore:
         keys = abs(self._recorder.count) + len(self._waiting) + sum(len(each.keys) for each in in_flight)
         keys += store.count_among(syncing.to_bytes(SLOTS)) if store is not None and syncing else 0
         lag_ms = int((self._now() - min(times)) * 1000) + 1 if times else 0
+        # A slot is reported as syncing until the standby has acknowledged its copy.
+        for copied in (self._requeued_slots if self._waiting else 0, *(each.copied for each in in_flight)):
+            syncing |= copied
         return StoreFigures(lag_ms, keys, syncing.bit_count(), self.sent_bytes)
