@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-import pytest
+from types import SimpleNamespace
 
+import pytest
+from msgspec.structs import replace
+
+from hypercache.errors import TransferError
 from hypercache.limits import REMOTE_SILENCE_SECONDS
+from hypercache.roles.link_context import LinkContext
+from hypercache.transfer.loader import check_fatal
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for
 
@@ -121,6 +127,19 @@ def test_add_names_what_is_wrong_with_the_other_cluster() -> None:
     assert "a standby has one source" in str(remote(source, "ADD", "b", *standby.addresses))
     assert "a standby has one source" in str(remote(standby, "ADD", "b", *third.addresses))
     assert "cannot connect to nowhere:1" in str(remote(source, "ADD", "b", "nowhere:1"))
+
+
+def test_add_recognizes_a_cluster_port(monkeypatch) -> None:
+    source, standby = regions(1, 1)
+    hello = LinkContext.hello
+    monkeypatch.setattr(LinkContext, "hello", lambda *arguments: replace(hello(*arguments), cluster_address="host:7379"))
+    assert "it is a cluster port" in str(remote(source, "ADD", "dr", *standby.addresses))
+
+
+def test_restore_into_a_standby_does_not_advise_a_flush() -> None:
+    _, standby = pair()
+    with pytest.raises(TransferError, match=r"write to the other cluster$"):
+        check_fatal(SimpleNamespace(name="standby"), ask(standby, "SET", "key", "1"))
 
 
 def test_planned_promotion_swaps_the_roles_without_a_loss() -> None:

@@ -71,7 +71,11 @@ class RemotePort:
 
     async def dial(self, address: str) -> PeerLink:
         """Open a link to another cluster."""
-        return await self._dialer.open(address, 0, base_peer=False)
+        link = await self._dialer.open(address, 0, base_peer=False)
+        if link.greeting is not None and link.greeting.cluster_address:
+            link.cut("it is a cluster port")
+            raise RemoteError("it is a cluster port; use the address in remote.listen")
+        return link
 
     def address(self) -> str:
         """Return the address at which the other cluster reaches this node; empty if there is none."""
