@@ -135,6 +135,7 @@ def as_standby(state: ControlState, remote: Remote, epoch: int) -> Remote:
         remote,
         role=Role.STANDBY,
         epoch=epoch,
+        checkpoint=0,
         stop_token=0,
         peer_losses=None,
         copied_stores=stores,

@@ -265,6 +265,9 @@ class Remote(msgspec.Struct, frozen=True):
     # `ControlState.data_losses` when the data was last known to be whole. With more losses, a source is held.
     losses: int = 0
     peer_losses: int | None = None  # the same for the other cluster, if both had equal data when this epoch began
+    # A source increases it periodically, and its standby copies it. A source with a lower one was restored from older files.
+    checkpoint: int = 0
+    resumes: int = 0  # how often a standby has accepted its source as it is
     stop_token: int = 0  # identifies the planned promotion for which a source has stopped its writes; 0 for none
     is_diverged: bool = False  # a former source that may have writes which the new one lacks
     complete_ms: int = 0  # a standby has all writes up to this Unix time, unless it has had more losses

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import xxhash
@@ -40,10 +40,15 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
+_RESTORED: Final = (
+    "the source was restored from an older copy of its files; "
+    "to keep the standby's data, run PROMOTE with FORCE there; to replace it, run RESUME"
+)
+
 
 def standing_of(remote: Remote) -> Standing:
     """Return what the other side must know of a record."""
-    return Standing(remote.name, remote.pair_id, remote.role, remote.epoch, remote.losses, remote.peer_losses)
+    return Standing(remote.name, remote.pair_id, remote.role, remote.epoch, remote.losses, remote.peer_losses, remote.checkpoint)
 
 
 def addresses_in(reports: Mapping[int, NodeReport | None]) -> tuple[str, ...]:
@@ -60,7 +65,7 @@ def with_standing(state: ControlState, remote: Remote, peer: Standing) -> Remote
         return replace(as_standby(state, remote, peer.epoch), is_diverged=True)
     if peer.role is Role.STANDBY and peer.peer_losses is not None:
         return as_source(remote, peer.epoch, peer.peer_losses, peer.losses)
-    return replace(remote, epoch=peer.epoch, complete_ms=0, peer_losses=None)
+    return replace(remote, epoch=peer.epoch, complete_ms=0, peer_losses=None, checkpoint=0)
 
 
 class Exchanger:
@@ -130,15 +135,18 @@ class Exchanger:
             await deferLater(cluster.clock, limits.REMOTE_EXCHANGE_SECONDS)
 
     async def _keep_exchanging(self, name: str, pair_id: int) -> None:
-        cluster, connection = self._cluster, self._connect()
+        cluster, connection, checkpoint_at = self._cluster, self._connect(), 0.0
         try:
             if cluster.remote(name).role is Role.STANDBY:
                 # ADD records the pair at the source last.
                 await deferLater(cluster.clock, limits.REMOTE_OFFLINE_SECONDS)
             while (remote := cluster.state().remotes.get(name)) is not None and remote.pair_id == pair_id:
                 try:
-                    await self.exchange(remote, connection)
+                    is_accepted = await self.exchange(remote, connection) is not None
                     self._member.refusals.pop(pair_id, None)
+                    if is_accepted and cluster.clock.seconds() >= checkpoint_at:
+                        await cluster.update(name, partial(_with_checkpoint, remote, remote.checkpoint + 1))
+                        checkpoint_at = cluster.clock.seconds() + limits.REMOTE_RECORD_SECONDS
                 except RemoteError as error:
                     await self._note_failure(remote, error, connection)
                 await deferLater(cluster.clock, limits.REMOTE_EXCHANGE_SECONDS)
@@ -157,6 +165,7 @@ class Exchanger:
 
     async def exchange(self, remote: Remote, connection: Connection) -> Definitions | None:
         """Run one exchange. Return the definitions that the standby has now, if this is its source. Raises RemoteError."""
+        remote = replace(remote, checkpoint=self._cluster.remote(remote.name).checkpoint)
         request, definitions = Exchange(standing_of(remote)), None
         if remote.role is Role.SOURCE:
             request = replace(request, addresses=self._addresses, summary=self._member.latest(remote))
@@ -168,9 +177,17 @@ class Exchanger:
             reply = await connection.ask(remote.addresses, replace(request, definitions=definitions), limits.REMOTE_SILENCE_SECONDS)
         await self.meet(reply.standing)
         if (reply.standing.role, reply.standing.epoch) == (remote.role, remote.epoch):
-            advice = "PROMOTE one with FORCE" if remote.role is Role.STANDBY else "REMOVE the remote"
+            advice = "run PROMOTE with FORCE at one" if remote.role is Role.STANDBY else "remove the remote"
             raise RemoteError(f"both clusters are the {remote.role}, as after one was restored from a copy; {advice}", HELD)
-        return definitions if (reply.standing.role, reply.standing.epoch) == (Role.STANDBY, remote.epoch) else None
+        if (reply.standing.role, reply.standing.epoch) != (Role.STANDBY, remote.epoch):
+            return None
+        if reply.standing.checkpoint > remote.checkpoint:
+            # This node may only lag behind its log.
+            await self._cluster.read()
+            if reply.standing.checkpoint > self._cluster.remote(remote.name).checkpoint:
+                raise RemoteError(_RESTORED, HELD)
+            return None
+        return definitions
 
     def _definitions(self, remote: Remote) -> tuple[Definitions, int]:
         state, known = self._cluster.state(), self._offered.get(remote.name)
@@ -193,10 +210,16 @@ class Exchanger:
         await cluster.require_pair(peer)
         await self.meet(peer)
         remote = cluster.remote_of(peer)
+        is_from_source = (remote.role, peer.role, remote.epoch) == (Role.STANDBY, Role.SOURCE, peer.epoch)
+        if is_from_source and peer.checkpoint < remote.checkpoint:
+            if request.summary is not None and request.summary.state == HELD:
+                cluster.spread(Poll(remote.name, Summary(remote.epoch, HELD, request.summary.reason)))
+            return Exchanged(standing_of(remote))
         if request.addresses and remote.learns_addresses:
             await cluster.update(peer.name, lambda each: replace(require_pair(each, peer.pair_id), addresses=request.addresses))
-        if (remote.role, peer.role, remote.epoch) != (Role.STANDBY, Role.SOURCE, peer.epoch) or remote.is_diverged:
+        if not is_from_source or remote.is_diverged:
             return Exchanged(standing_of(remote))
+        await cluster.update(peer.name, partial(_with_checkpoint, remote, peer.checkpoint))
         if request.definitions is not None:
             self._received = request.digest, request.definitions
         if request.digest and (self._received is None or self._received[0] != request.digest):
@@ -235,6 +258,12 @@ class Exchanger:
             return replace(current, complete_ms=complete_ms, losses=losses) if is_due or has_stepped_back else current
 
         await self._cluster.update(remote.name, recorded)
+
+
+def _with_checkpoint(known: Remote, checkpoint: int, remote: Remote | None) -> Remote | None:
+    if remote is None or (remote.pair_id, remote.epoch, remote.resumes) != (known.pair_id, known.epoch, known.resumes):
+        return remote
+    return replace(remote, checkpoint=max(checkpoint, remote.checkpoint))
 
 
 def without_stop(token: int, remote: Remote | None) -> Remote | None:

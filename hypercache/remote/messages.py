@@ -76,6 +76,7 @@ class Unit(_Tagged, frozen=True):
     cut_ms: int  # when its records were read, Unix milliseconds
     sections: list[Section] = []
     is_partial: bool = False  # whether it may have half a transaction
+    checkpoint: int = 0  # `Remote.checkpoint`, in the first unit
 
 
 class Part(_Tagged, frozen=True):
@@ -178,6 +179,7 @@ class Standing(msgspec.Struct, frozen=True):
     epoch: int
     losses: int
     peer_losses: int | None = None
+    checkpoint: int = 0
 
 
 class Enlist(_Tagged, frozen=True):

@@ -169,7 +169,9 @@ class Pairing:
             raise RemoteError("the roles have just changed; check HYPERCACHE.REMOTE STATUS, and try again")
         if (other := standby_of(state, besides=remote.name)) is not None:
             raise RemoteError(f"one cluster is also the standby of remote '{other.name}'; {NO_CHAINS}")
-        return replace(remote, is_diverged=False) if remote.role is Role.STANDBY else replace(remote, losses=state.data_losses)
+        if remote.role is Role.SOURCE:
+            return replace(remote, losses=state.data_losses)
+        return replace(remote, is_diverged=False, checkpoint=0, resumes=remote.resumes + 1)
 
     async def remove(self, name: str) -> None:
         """Remove a remote here, and there if it can be reached. Otherwise it is held there."""

@@ -2,15 +2,87 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import pytest
 from msgspec.structs import replace
 
+from hypercache import limits
 from hypercache.cluster_state.commands import ChangeRemote
 from hypercache.cluster_state.state import Role
 from hypercache.remote.messages import Incarnation
 from hypercache.remote.source.copied_store import CopiedStore
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import ask, catch_up, in_store, pair, remote, status, wait_for
+
+
+def restart(cluster, while_down=bool):
+    cluster.kill(cluster.first, durable=True)
+    result = while_down()
+    cluster.start(cluster.first)
+    cluster.wait_ready(cluster.first)
+    return result
+
+
+def copy_directory(cluster):
+    """Return a function that restores the data directory of a cluster's only node as it is now."""
+    log, host = cluster.world.log, cluster.world.hosts[cluster.first]
+
+    def save():
+        return log.last, deepcopy(log.machine), host.applied, host.identity.boot, host.disk.images, list(host.disk.ends)
+
+    saved = restart(cluster, save)
+
+    def restore():
+        last, log.machine, host.applied, host.identity.boot, host.disk.images, host.disk.ends = saved
+        del log.terms[last + 1 :], log.times_ms[last + 1 :], log._states[last + 1 :]
+
+    return lambda: restart(cluster, restore)
+
+
+@pytest.fixture
+def short_checkpoints(monkeypatch):
+    monkeypatch.setattr(limits, "REMOTE_RECORD_SECONDS", 1.0)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_checkpoints")
+@pytest.mark.parametrize("keeps_standby", [False, True])
+def test_source_that_was_restored_from_a_copy_of_its_files_is_held(keeps_standby) -> None:
+    source, standby = pair()
+    restore = copy_directory(source)
+    restart(source)
+    ask(source, "SET", "key", "1")
+    ask(source, "HYPERCACHE.STORE", "CREATE", "carts")
+    source.run(3.0)
+    restore()
+    source.run(3.0)
+    assert (ask(source, "GET", "key"), ask(standby, "GET", "key"), list(standby.state.stores)) == (None, b"1", ["carts"])
+    for each in (source, standby):
+        row = status(each)["default"]
+        assert (row["state"], "restored" in row["reason"]) == ("held", True)
+    assert "restored" in str(remote(standby, "PROMOTE", "dr"))
+    if keeps_standby:
+        remote(standby, "PROMOTE", "dr", "FORCE")
+        source.wait(lambda: source.state.remotes["dr"].is_diverged)
+    assert remote(source, "RESUME", "dr") == b"OK"
+    catch_up(standby if keeps_standby else source)
+    assert {ask(each, "GET", "key") for each in (source, standby)} == {b"1" if keeps_standby else None}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("short_checkpoints")
+def test_source_that_was_restored_from_its_time_as_a_standby_is_held() -> None:
+    standby, source = pair()
+    assert remote(source, "PROMOTE", "dr") == b"OK"
+    assert remote(standby, "PROMOTE", "dr") == b"OK"
+    restore = copy_directory(source)
+    assert remote(source, "PROMOTE", "dr") == b"OK"
+    ask(source, "SET", "key", "1")
+    source.run(4.0)
+    restore()
+    source.run(6.0)
+    assert (status(source)["default"]["state"], ask(standby, "GET", "key")) == ("held", b"1")
 
 
 def test_new_cluster_with_the_same_name_does_not_end_the_pair() -> None:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -210,7 +211,7 @@ class Sender:
     async def _run_session(self) -> None:
         self._session, self._number = next(self._sessions), 0
         channel = await self._connection.open(self.remote.addresses)
-        unit = self._next_unit([])
+        unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint)
         try:
             receipt = await within(limits.REMOTE_DIAL_SECONDS, self._clock, channel.request(msgspec.msgpack.encode(unit)), _SILENT)
         except RemoteError as error:

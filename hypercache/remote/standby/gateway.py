@@ -46,6 +46,8 @@ class Gateway:
         cluster, session = self._cluster, self._sessions.pop(link, None)
         remote, version = accepting_remote(cluster, unit), cluster.ring.committed.version
         if unit.number == 1:
+            if unit.checkpoint < remote.checkpoint:
+                raise RemoteError("the cluster state of a source node is outdated")
             self._sessions[link] = _Session(unit.session, version)
             return Receipt(cluster.now_ms(), incarnation=self._incarnation(remote))
         if session is None or (session.session, session.number + 1, session.ring_version) != (unit.session, unit.number, version):

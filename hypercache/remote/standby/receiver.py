@@ -72,8 +72,8 @@ class Receiver:
         self._applier = applier
         self._acks = acks
         self._scripts = scripts
-        # The pair, the epoch and the highest ring version of the source so far. A replaced primary has a lower one.
-        self._fence = 0, 0, 0
+        self._source = 0, 0, 0  # the pair, the epoch and `Remote.resumes`. Within those, the source's ring version only increases
+        self._ring_version = 0  # the source's highest so far. A replaced primary has a lower one
         self._positions: dict[int, tuple[int, int]] = {}  # by source node: its session, and the last unit with a part for this node
 
     def receive(self, part: Part) -> Deferred[Receipt]:
@@ -103,10 +103,11 @@ class Receiver:
     def _check(self, part: Part) -> None:
         cluster, unit, state = self._cluster, part.unit, self._cluster.state()
         remote = accepting_remote(cluster, unit)
-        if self._fence[:2] == (unit.pair_id, unit.epoch) and unit.ring_version < self._fence[2]:
+        source = unit.pair_id, unit.epoch, remote.resumes
+        if source == self._source and unit.ring_version < self._ring_version:
             raise RemoteError("the source's ring is changing")
-        if self._fence != (unit.pair_id, unit.epoch, unit.ring_version):
-            self._fence, self._positions = (unit.pair_id, unit.epoch, unit.ring_version), {}
+        if (source, unit.ring_version) != (self._source, self._ring_version):
+            self._source, self._ring_version, self._positions = source, unit.ring_version, {}
         position = self._positions.get(unit.node_id, (0, 0))
         is_next = position == (unit.session, part.previous) if part.previous else position[0] < unit.session
         if not is_next or part.ring_version != cluster.ring.committed.version or self._scripts.suspended:
