@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from hypercache.listeners import Listeners
 from hypercache.raft import Configuration, EntryType, SnapshotMeta
 from hypercache.raft.configuration import decode_configuration
 from hypercache.raft.sessions import Sessions, Verdict, proposal_of
@@ -47,13 +48,15 @@ class EntryApplier:
     def __init__(self, machine: StateMachine, node_id: int, answered: Callable[[int, bytes], None]) -> None:
         self.applied = 0  # index of the last applied entry
         self.sessions = Sessions()
+        self.is_in_batch = False  # whether `apply` is running with several entries
+        self.batch_applied: Listeners[[]] = Listeners()  # called at the end of such a call
         self._machine = machine
         self._node_id = node_id
         self._answered = answered  # called with the sequence number and result of a local proposal
 
     def apply(self, first_index: int, entries: Sequence[LogEntry]) -> None:
         """Apply committed entries. Raises MalformedMessageError if an entry is corrupt."""
-        index = first_index
+        index, self.is_in_batch = first_index, len(entries) > 1
         for entry in entries:
             if entry.type == EntryType.DATA:
                 self._apply_proposal(index, entry.data)
@@ -61,6 +64,9 @@ class EntryApplier:
                 self._apply_configuration(index, decode_configuration(entry.data))
             self.applied = index
             index += 1
+        if self.is_in_batch:
+            self.is_in_batch = False
+            self.batch_applied()
 
     def _apply_proposal(self, index: int, data: bytes) -> None:
         proposal = proposal_of(data)

@@ -94,7 +94,7 @@ class RingView:
         self.view = self.committed = View(alone, self.own_id, (self.own_id,))
 
     def applied(self, state: ControlState) -> None:
-        """Update the views from a committed state. Must be called with each state, in order."""
+        """Update the views from a committed state. The states must come in order."""
         before = self.committed
         self._members = state.members
         target_layout = target_layout_of(state)

@@ -35,6 +35,7 @@ from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
@@ -95,6 +96,7 @@ class ControlPlane:
     ) -> None:
         self.consensus: Consensus | None = None  # the Raft driver; None until the node belongs to a cluster
         self.data = data or DataPlane()
+        self.batch_applied: Listeners[[]] = Listeners()  # called after several entries were applied together
         self.store_plugins: tuple[str, ...] = ()  # the sorted names that this node reports; set before `attach`
         self.is_indexing: Callable[[], bool] = bool  # as in `Reconciler`; set before `attach`
         # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
@@ -277,6 +279,7 @@ class ControlPlane:
             suspects_changed=self._suspects_changed,
         )
         consensus.changed.subscribe(self._changed)
+        consensus.applying.batch_applied.subscribe(self.batch_applied)
         membership.authority = self.admission
         consensus.start()
         if self.is_only_member:
@@ -353,6 +356,10 @@ class ControlPlane:
     def applied(self) -> int:
         """The index of the last applied entry."""
         return 0 if self.consensus is None else self.consensus.applying.applied
+
+    def is_in_batch(self) -> bool:
+        """Return whether several entries are being applied, so that `batch_applied` follows."""
+        return self.consensus is not None and self.consensus.applying.is_in_batch
 
     @property
     def control_index(self) -> int:

@@ -9,6 +9,7 @@ from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.cluster.clients.member_commands import MemberCommands
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
+from hypercache.cluster.control.replay import ReplayFilter
 from hypercache.errors import StorageError
 from hypercache.listeners import Listeners
 from hypercache.net.auth.users_file import UsersFile
@@ -112,7 +113,16 @@ class RaftWiring:
         self.gateway = self._make_gateway(sharding.serving, raft_stores, reactor, log_clock)
         self.metadata = self._make_metadata(log, reactor, store_plugins or {}, recovered)
         self._maintenance = RaftMaintenance(control, raft_stores, reactor, log_clock)
+        self._subscribe(machine, sharding)
+
+    def _subscribe(self, machine: ClusterMachine, sharding: ShardingWiring) -> None:
+        def update_ring(before: ControlState, after: ControlState) -> None:
+            sharding.ring.applied(after)
+
+        replay = ReplayFilter(self._is_replayed, self.control.is_in_batch, update_ring, sharding.applied)
+        self.control.batch_applied.subscribe(replay.flush)
         machine.on_control.subscribe(
+            replay.changed,
             self._update_features,
             # The stores precede the ring: the slot comparison that a ring change triggers skips stores that do not exist yet.
             self.stores.changed,
@@ -120,9 +130,9 @@ class RaftWiring:
             self.libraries.changed,
             self.metadata.changed,
             self.users.changed,
-            lambda before, after: sharding.ring.applied(after),
-            control.state_changed,
-            sharding.applied,
+            replay.unless_skipped(update_ring),
+            self.control.state_changed,
+            replay.unless_skipped(sharding.applied),
             self.observers,
             # Last, because this replies to clients.
             lambda before, after: self.stores.waiters.applied(after),

@@ -55,6 +55,8 @@ class GroupMember:
         self.apply: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
         self.prepare: Callable[[bytes], bytes] = bytes  # completes a proposal for the stores while this node leads
         self.changed: Listeners[[]] = Listeners()  # called after entries were applied
+        self.is_in_batch = False  # whether it is applying several entries
+        self.batch_applied: Listeners[[]] = Listeners()
         self.results: dict[int, tuple[Deferred[bytes], bytes]] = {}  # of its committed proposals that it has yet to apply, by index
         self.reads: list[tuple[int, Deferred[None]]] = []  # each waits until an entry is applied
         self._log = log
@@ -370,9 +372,12 @@ class SimulatedLog:
         if upto - member.applied > _SNAPSHOT_LAG_COUNT and self._random.random() < 0.5:
             # Simulate a snapshot by skipping to the last entry.
             member.applied = upto - 1
+        member.is_in_batch = upto - member.applied > 1
         while member.applied < upto and self.members.get(member.node_id) is member:
             member.applied += 1
             member.apply(self._states[member.applied])
+        member.is_in_batch = False
+        member.batch_applied()
         member.changed()
         for index in [each for each in member.results if each <= member.applied]:
             _resolve(member, self, *member.results.pop(index))
