@@ -92,10 +92,10 @@ class Finding(msgspec.Struct, omit_defaults=True):
 
     store: str
     floor: bytes = b""
-    missing: bytes = b""  # the slots with a digest in which it has no records
+    missing: bytes = b""  # the slots with a digest in which it has no records or tombstones
     differing: bytes = b""  # the other slots of `Query.empty` and `Query.digests` that differ
     wanted: bytes = b""  # the hashes in `Query.summaries` of which it lacks the version
-    newer: dict[bytes, bytes] = {}  # its stamp of each key that it must not have, or that has kept it from applying a record
+    newer: dict[bytes, bytes] = {}  # its stamp of each key that it must not have, or that keeps it from applying a record
 
 
 class Incarnation(msgspec.Struct, frozen=True):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.harness.regions import regions
-from tests.remote.pairs import catch_up, fields, pair, remote, status
+from tests.remote.pairs import catch_up, fields, pair, remote, status, wait_for
 
 
 def ask(cluster, *command):
@@ -12,6 +14,10 @@ def ask(cluster, *command):
 
 def now_ms(cluster):
     return cluster.node(cluster.running()[0]).now_ms()
+
+
+def keys_at(cluster):
+    return set(cluster.node(cluster.first).keyspace.stores["default"].keys())
 
 
 def forced_time(standby):
@@ -53,3 +59,53 @@ def test_lag_at_an_offline_standby_grows_although_its_clock_is_behind() -> None:
     source.link.is_down = True
     source.run(10.0)
     assert status(standby)["default"]["lag-ms"] >= 10_000
+
+
+@pytest.mark.parametrize("command", [("RENAME", "{job}:waiting", "{job}:running"), ("DEL", "{job}:waiting")])
+def test_discarded_deletion_is_undone_together_with_the_other_differences(command) -> None:
+    source, standby = pair(2, 1)
+    ask(source, "SET", "{job}:waiting", "1")
+    catch_up(source)
+    source.link.is_down = True
+    forced_time(standby)
+    ask(source, *command)
+    ask(standby, "SET", "{job}:owner", "1")
+    source.link.heal()
+    wait_for(source, "held")
+    before = keys_at(source)
+    assert remote(source, "RESUME", "dr") == b"OK"
+    source.wait(lambda: keys_at(source) != before, 10.0, 0.01)
+    assert keys_at(source) == {b"{job}:waiting", b"{job}:owner"}
+
+
+def test_store_that_is_unsharded_while_it_streams_has_no_half_transaction() -> None:
+    source, standby = pair(2, 1)
+    assert ask(source, "HYPERCACHE.STORE", "SET", "default", "SHARDING", "off") == b"OK"
+    ask(source, "MSET", *(word for number in range(50) for word in (f"key{number}", "1")))
+    source.wait(lambda: keys_at(standby), 10.0, 0.01)
+    assert len(keys_at(standby)) == 50
+
+
+def test_flush_reaches_the_standby_after_the_clocks_of_both_clusters_have_stepped_back() -> None:
+    source, standby = pair()
+    for seconds in (-100.0, 0.0):
+        ask(source, "SET", "key", "1")
+        catch_up(source)
+        ask(source, "FLUSHALL")
+        catch_up(source)
+        assert keys_at(standby) == set()
+        for each in (source, standby):
+            each.step_clocks(seconds)
+        source.run(2.0)
+
+
+def test_standby_gets_its_stamps_again_after_its_clock_has_stepped_back() -> None:
+    source, standby = pair()
+    ask(source, "SET", "key", "1")
+    catch_up(source)
+    standby.step_clocks(-100.0)
+    wait_for(source, "held")
+    source.run(1.0)
+    standby.step_clocks(100.0)
+    catch_up(source)
+    assert len({each.node(each.first).keyspace.stores["default"].record(b"key").stamp for each in (source, standby)}) == 1

@@ -106,6 +106,11 @@ class CopiedStore:
         self._waiting, self._changed_at, self._is_partial, self._sent_floor = {}, None, False, 0
         self._recorder.take()
 
+    def clock_stepped_back(self) -> None:
+        """Compare again, because a clock correction lowers stamps and floors."""
+        self._standby_floor = 0
+        self.reset()
+
     def _changed(self) -> None:
         if self._changed_at is None:
             self._changed_at = self._now()
@@ -188,16 +193,22 @@ class CopiedStore:
         """Send the keys that wait slot by slot, because they are too many for one unit."""
         if self._waiting:
             self._begin_syncing()
-            waiting, self._waiting, self._is_partial = self._waiting, {}, self.is_whole
-            self.slots.put_off(flags_of(map(slot_of, waiting)))
-            self._keep(waiting)
-            self._unsent_changes = 0
+            self._hold_back(flags_of(map(slot_of, self._waiting)))
+            self._is_partial, self._unsent_changes = self.is_whole, 0
+
+    def _hold_back(self, slots: int) -> None:
+        waiting, self._waiting = self._waiting, {}
+        self.slots.put_off(slots)
+        self._keep(waiting)
 
     # Sections
 
     def cut(self, *, may_copy: bool) -> tuple[Section, Sent] | None:
         """Return the store's part of the next unit, with a step of copying and comparing if that is allowed. `collect` first."""
         store, slots, now = self._store, self.slots, self._now()
+        if self.is_whole and slots.syncing and slots.streaming and not self._is_partial:
+            # The store has just been unsharded, and a transaction may have keys in both kinds of slots.
+            self._hold_back(slots.streaming)
         section = Section(self.name, self.identity, self.is_whole)
         since = now if self._changed_at is None else self._changed_at
         sent = Sent(self._generation, since, list(self._waiting), has_floor=False, asked=None, is_partial=False)

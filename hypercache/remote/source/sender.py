@@ -89,6 +89,7 @@ class Sender:
         self._logged_state = ""
         self._failing_since = self._sent_at = self._next_cut_at = self._repair_at = 0.0
         self._complete_ms = 0
+        self._latest_cut_ms = 0  # of any acknowledged unit
 
     def start(self, equal_stores: Container[str] = ()) -> None:
         """Start to record and to send. The standby has the same data in ``equal_stores`` now."""
@@ -236,9 +237,19 @@ class Sender:
             self._repair_at = 0.0
 
     def _check_clock(self, sent_ms: int, receipt: Receipt) -> None:
+        self._note_time(receipt.now_ms)
         skew_ms = max(sent_ms - receipt.now_ms, receipt.now_ms - self._cluster.now_ms())
         if skew_ms > self._settings.clock_skew_max * 1000:
             raise RemoteError("the clocks of the clusters differ by more than replication.clock_skew_max; correct them", HELD)
+        self._latest_cut_ms = max(self._latest_cut_ms, sent_ms)
+
+    def _note_time(self, now_ms: int) -> None:
+        """Compare again if a clock of either cluster has stepped back so far that it rewrites stamps that were sent."""
+        if self._latest_cut_ms - now_ms > self._settings.clock_skew_max * 1000:
+            self._latest_cut_ms = self._complete_ms = 0
+            self._end_session()
+            for each in self._stores.values():
+                each.clock_stepped_back()
 
     def _end_session(self, error: RemoteError | None = None) -> None:
         if self._channel is None:
@@ -290,6 +301,7 @@ class Sender:
         return RemoteError(f"a source node has logged an unexpected {type(error).__name__}")
 
     def _work(self) -> None:
+        self._note_time(self._cluster.now_ms())
         channel, now, stores = self._channel, self._clock.seconds(), self._stores.values()
         for each in stores:
             each.collect()

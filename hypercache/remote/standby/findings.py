@@ -48,7 +48,7 @@ def answer_query(store: Store | None, query: Query, cut_ms: int, finding: Findin
     if store is not None and query.empty and store.count:
         differing += slots_in(flags_of(numbers_in(query.empty)) & int.from_bytes(store.table.slots(False)))
     for slot, digest in query.digests.items():
-        if store is None or not store.count_in_slot(slot):
+        if store is None or not (store.count_in_slot(slot) or store.slot_keys(slot)):
             missing.append(slot)
         elif store.slot_digest(slot) != digest:
             differing.append(slot)
@@ -58,9 +58,18 @@ def answer_query(store: Store | None, query: Query, cut_ms: int, finding: Findin
         source = {key_hash: joined(hlc, origin) for key_hash, hlc, origin in _SUMMARY_ENTRY.iter_unpack(summary)}
         own = {} if store is None else dict(store.table.stamps(slot))
         wanted += later(source, own)
-        for key in keys_of(store, (slot,), set(later(own, source))) if store is not None else ():
-            assert store is not None
+        if store is None:
+            continue
+        _note_tombstones(store, slot, {key_hash: source[key_hash] for key_hash in source.keys() - own.keys()}, finding)
+        for key in keys_of(store, (slot,), set(later(own, source))):
             # A key that has expired on both sides needs no deletion.
             if (deadline := store.table.deadline(key)) is not None and not 0 < deadline <= min(cut_ms, store.now_ms):
                 finding.newer[key] = stamp_bytes(store.table.stamp_of(key))
     finding.wanted = b"".join([each.to_bytes(HASH_BYTES) for each in wanted])
+
+
+def _note_tombstones(store: Store, slot: int, lacking: dict[int, int], finding: Finding) -> None:
+    """Add the keys whose records would lose against a tombstone here. The rest of their unit would be half a transaction."""
+    if lacking and store.tombstones:
+        buried = {key_hash for key_hash, stamp in store.slot_summary(slot) if key_hash in lacking and stamp >= lacking[key_hash]}
+        finding.newer.update({key: stamp_bytes(store.tombstone(key)) for key in keys_of(store, (slot,), buried)})

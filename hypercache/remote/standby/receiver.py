@@ -11,7 +11,7 @@ from hypercache.changes import apply
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_batches import count_in_batch
 from hypercache.changes.record_codec import set_message
-from hypercache.changes.stamps import ttl_of
+from hypercache.changes.stamps import milliseconds_of, ttl_of
 from hypercache.changes.unit_applier import apply_unit, check_unit
 from hypercache.changes.units import Part as Change
 from hypercache.cluster_state.remotes import covers, hold_reason, store_identity
@@ -116,6 +116,8 @@ class Receiver:
             if not covers(state, remote, each.store) or store_identity(state, each.store) != each.identity:
                 raise RemoteError(f"the standby lacks the definition of store '{each.store}'")
             store = cluster.keyspace.stores.get(each.store)
+            if store is not None and self._applier.is_skewed(milliseconds_of(store.stamp), cluster.now_ms()):
+                raise RemoteError("the clock of a standby node has stepped back, and it has yet to correct its stamps")
             is_settling = each.query is not None and store is not None and store.settles
             if is_settling or cluster.placement.unserved(each.store, cluster.placement.assigned(each.store)):
                 raise RemoteError("slots of the standby are being handed over or flushed")
