@@ -119,12 +119,8 @@ def run_simple_sets(Table table not None, list requests not None, Py_ssize_t pos
                 slot_of(keys[count].ptr, keys[count].size),
                 hash_of(keys[count].ptr, keys[count].size),
             )
-            prefetch_slot(&table.root, sought[count].slot)
             count += 1
-        for i in range(count):
-            prefetch_bucket(&table.root, sought[i].slot, sought[i].hashed)
-        for i in range(count):
-            prefetch_record(&table.root, sought[i].slot, sought[i].hashed)
+        prefetch_lookups(table, sought, count)
         for i in range(count):
             table.set(&keys[i], &values[i], 0, sought[i].slot, sought[i].hashed, 0, False)
         pos += count
@@ -154,12 +150,19 @@ cdef const uint8_t* prefetch_records(Table table, const uint8_t* ptr, Lookup* so
         sought[index].slot = slot_of(<const char*>ptr + ENTRY_HEAD_BYTES, size)
         sought[index].hashed = hash_of(<const char*>ptr + ENTRY_HEAD_BYTES, size)
         ptr += ENTRY_HEAD_BYTES + size + hc_u32(ptr + 4)
+    prefetch_lookups(table, sought, count)
+    return ptr
+
+
+cdef inline void prefetch_lookups(Table table, Lookup* sought, uint32_t count) noexcept:
+    """Prefetch several records, one level of the table at a time."""
+    cdef uint32_t index
+    for index in range(count):
         prefetch_slot(&table.root, sought[index].slot)
     for index in range(count):
         prefetch_bucket(&table.root, sought[index].slot, sought[index].hashed)
     for index in range(count):
         prefetch_record(&table.root, sought[index].slot, sought[index].hashed)
-    return ptr
 
 
 cdef bint is_complete_batch(const uint8_t* ptr, const uint8_t* end) noexcept nogil:

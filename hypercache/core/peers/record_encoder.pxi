@@ -128,6 +128,19 @@ cdef bint encode_key(RecordBatch* batch, store, Table table, bytes key, change, 
     return True
 
 
+cdef int prefetch_keys(Table table, list keys, Py_ssize_t at) except -1:
+    """Prefetch the records of the next keys."""
+    cdef Lookup[LOOKUP_BATCH_COUNT] sought
+    cdef uint32_t index, count = min(len(keys) - at, <Py_ssize_t>LOOKUP_BATCH_COUNT)
+    cdef bytes key
+    for index in range(count):
+        key = keys[at + index]
+        sought[index].slot = slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+        sought[index].hashed = hash_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+    prefetch_lookups(table, sought, count)
+    return 0
+
+
 def encode_keys_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
     """Encode one message with the full records of the next keys (`hypercache.changes.record_batches.encode_keys_batch`)."""
     cdef RecordBatch batch
@@ -138,6 +151,8 @@ def encode_keys_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t most,
     try:
         begin_batch(&batch, store.name, most)
         while at < len(keys) and not is_batch_full(&batch):
+            if (at - first) % LOOKUP_BATCH_COUNT == 0:
+                prefetch_keys(table, keys, at)
             key = keys[at]
             at += 1
             if not encode_key(&batch, store, table, key, change, longest, deletion_of):
