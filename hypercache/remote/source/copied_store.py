@@ -158,8 +158,10 @@ class CopiedStore:
             self._unsent_changes += len(changed)
             if self.slots.syncing:
                 self._keep(changed)
-            else:
+            elif self._waiting:
                 self._waiting.update(changed)
+            else:
+                self._waiting = changed
         elif is_flushed and not self.slots.syncing and not store.settles and store.count <= FEED_RESEND_MAX_COUNT:
             self.encoder.forget()
             self._waiting = {}
