@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -93,6 +94,29 @@ def test_a_plan_outlasts_the_failure_of_a_ring_member(fault: str) -> None:
     for key in KEYS:
         holders = cluster.world.table().lists[slot_of(key)]
         assert [cluster.node(number).keyspace.stores["default"].get(key) for number in holders] == [key] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_marked_down", [True, False])
+def test_a_plan_moves_the_writes_that_only_the_disk_of_a_restarted_source_has(is_marked_down: bool) -> None:
+    cluster = SimulatedCluster(3, "replication.replicas=1", "replication.repair_interval=600", vnodes=16)
+    cluster.wait_ready(1, 2, 3)
+    with patch.object(cluster.node(1).sharding.replication.groups, "progress", return_value=(0, 1, 0, 0)):
+        assert cluster.ask(1, "HYPERCACHE.NODE", "WEIGHT", 3, 512) == b"OK"
+        cluster.run(2.0)
+        view = cluster.node(3).sharding.ring.view
+        key = next(key for key in KEYS if (view.holders(slot_of(key), 1), view.newcomers(slot_of(key), 1)) == ((2,), (3,)))
+        cluster.partition([3], [2])
+        assert cluster.ask(2, "SET", key, "saved") == b"OK"
+        cluster.kill(2, durable=True)
+        cluster.heal()
+        cluster.wait(lambda: not (is_marked_down and cluster.state.members[2].is_alive))
+        cluster.start(2)
+        cluster.wait_ready(2)
+        cluster.run(2.0)
+    cluster.wait(lambda: cluster.state.plan is None)
+    assert cluster.world.table().lists[slot_of(key)] == (3,)
+    assert cluster.ask(3, "GET", key) == b"saved"
 
 
 def test_a_drained_node_is_ready_without_slots() -> None:

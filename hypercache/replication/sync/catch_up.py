@@ -171,8 +171,9 @@ class CatchUp:
         # A slot misses changes while this node does not keep it.
         lost, self._kept = self._kept ^ kept, kept
         orphans = agreed.served_by(agreed.syncing | {NO_NODE})
-        # A replica that got in sync meanwhile may have received more since this node compared with it.
-        self._forget_moved(before, inputs, lost | self._orphans & ~orphans & self._all_missing())
+        # A replica that got in sync meanwhile may have received more since this node compared with it. If it has restarted, its
+        # disk may have writes that it never sent to the new replicas of a plan.
+        self._forget_moved(before, inputs, lost | self._orphans & ~orphans & (self._all_missing() | gained))
         self._orphans = orphans
         in_sync = self._in_sync
         if syncing and not self._syncing:
