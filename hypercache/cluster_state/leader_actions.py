@@ -23,6 +23,7 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.feature_level import Announcement, next_raise
 from hypercache.cluster_state.former_rings import next_forgetting
+from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import UNITS, MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import workers_among
@@ -252,8 +253,12 @@ def _failures_tolerated(state: ControlState, view: GroupView, voters: Collection
 
 
 def _remove_drained(state: ControlState, view: GroupView) -> RemoveMember | None:
-    """Remove a leaving member once it has no slots and no clients and is out of the Raft group."""
-    if state.plan is not None or view.changing:
+    """Remove a leaving member once it has no slots and no clients and is out of the Raft group.
+
+    A plan delays that, unless it waits for a member that is down, which can last for `Policy.out_after_seconds`.
+    """
+    target = target_of(state)
+    if view.changing or (target is not None and not any(_is_down(state, each.node_id) for each in target)):
         return None
     for node_id in sorted(state.members):
         leaves = state.members[node_id].state is MemberState.LEAVING and not state.in_ring(node_id)

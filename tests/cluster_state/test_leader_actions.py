@@ -265,6 +265,14 @@ def test_leaving_member_is_removed_once_outside_the_group() -> None:
     assert next_action(msgspec.structs.replace(state, voters=(1, 2, 3)), view, Policy()) is None
 
 
+@pytest.mark.parametrize(("states", "action"), [("uudl", RemoveMember(4)), ("uuul", None)])
+def test_a_plan_delays_a_removal_unless_it_waits_for_a_member_that_is_down(states: str, action: RemoveMember | None) -> None:
+    ring, target = (tuple(RingMember(each, vnodes) for each in (1, 2, 3)) for vnodes in (8, 16))
+    state, view = cluster(states, "123", ring=ring, plan=Plan(1, "", encode_plan(PlanData(target))))
+    members = {node_id: msgspec.structs.replace(each, vnodes=16) for node_id, each in state.members.items()}
+    assert next_action(msgspec.structs.replace(state, members=members, feature_level=5), view, Policy()) == action
+
+
 # Down and up
 
 
