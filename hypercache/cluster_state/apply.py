@@ -48,6 +48,7 @@ from hypercache.cluster_state.commands import (
     RaiseFeatureLevel,
     RecordUse,
     RemoveMember,
+    ReportAnySlot,
     ReportPlugins,
     ReportUnsaved,
     SetAnchor,
@@ -152,4 +153,5 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     BeginPlan: lambda state, command, index, when_ms: rings.begin_plan(state, command, index),
     EndPlan: lambda state, command, index, when_ms: rings.end_plan(state, command),
     ForgetRings: lambda state, command, index, when_ms: former_rings.forget(state, command),
+    ReportAnySlot: lambda state, command, index, when_ms: former_rings.report_any_slot(state, command),
 }

@@ -291,6 +291,12 @@ class ForgetRings(_Command, frozen=True):
     versions: tuple[int, ...]  # identify the records
 
 
+class ReportAnySlot(_Command, frozen=True):
+    """Record that a member may have keys of any slot, because it applies the changes of a non-member."""
+
+    node_id: int
+
+
 Command = (
     AddMember
     | AcceptLoss
@@ -323,6 +329,7 @@ Command = (
     | BeginPlan
     | EndPlan
     | ForgetRings
+    | ReportAnySlot
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

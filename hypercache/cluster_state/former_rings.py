@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state.commands import AddMember, ForgetRings
+from hypercache.cluster_state.commands import AddMember, ForgetRings, SetMemberState
 from hypercache.cluster_state.effects import Effect
 from hypercache.cluster_state.plans import target_layout_of, target_of
 from hypercache.cluster_state.state import FormerRing, RingMember
@@ -22,7 +22,7 @@ from hypercache.limits import FORMER_RINGS_MAX_COUNT
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable
 
-    from hypercache.cluster_state.commands import Command
+    from hypercache.cluster_state.commands import Command, ReportAnySlot
     from hypercache.cluster_state.state import ControlState, Member
 
 FORMER_RINGS_LEVEL: Final = 5
@@ -34,7 +34,7 @@ def track(before: ControlState, after: ControlState, command: Command) -> Contro
     if after is before or after.feature_level < FORMER_RINGS_LEVEL or not before.cluster_id:
         return after
     if nodes := _exposed_by(before, after, command):
-        return _with_any_slot(after, nodes)
+        return _with_any_slot(after, nodes, after.version)
     if before.plan is None or after.plan is not None:
         return after
     active = after.ring, after.layout
@@ -44,7 +44,7 @@ def track(before: ControlState, after: ControlState, command: Command) -> Contro
     former = FormerRing(after.version, *ended.pop(), after.longest_list())
     others = tuple(each for each in after.former_rings if replace(each, version=former.version) != former)
     if sum(bool(each.length) for each in others) >= FORMER_RINGS_MAX_COUNT:
-        return _with_any_slot(after, (each.node_id for each in former.ring))
+        return _with_any_slot(after, (each.node_id for each in former.ring), after.version)
     return replace(after, former_rings=(*others, former))
 
 
@@ -52,6 +52,17 @@ def forget(state: ControlState, command: ForgetRings) -> Effect:
     """Drop the records of former rings. One that was extended meanwhile has another version, and stays."""
     kept = tuple(each for each in state.former_rings if each.version not in command.versions)
     return Effect(state if kept == state.former_rings else replace(state, former_rings=kept))
+
+
+def report_any_slot(state: ControlState, command: ReportAnySlot) -> Effect:
+    """Record that a member may have any slot."""
+    is_known = may_have_any_slot(state, command.node_id)
+    return Effect(state if is_known else _with_any_slot(state, (command.node_id,), state.version + 1))
+
+
+def may_have_any_slot(state: ControlState, node_id: int) -> bool:
+    """Return True if the feature level or a record says that a member may have any slot."""
+    return state.feature_level < FORMER_RINGS_LEVEL or node_id in _any_slot_members(state)
 
 
 def has_base_peers(state: ControlState) -> bool:
@@ -87,21 +98,26 @@ def _exposed_by(before: ControlState, after: ControlState, command: Command) -> 
     is_shortened = after.longest_list() < before.longest_list()
     if is_raised or is_shortened or (has_base_peers(before) and not has_base_peers(after)):
         return [each.node_id for each in after.members.values() if each.may_vote]
-    member = after.members.get(command.node_id) if isinstance(command, AddMember) else None
+    member = after.members.get(command.node_id) if isinstance(command, AddMember | SetMemberState) else None
     if member is None or not member.may_vote:
         return []
     known = before.members.get(member.node_id)
     if known is None and member.node_id not in before.removed:
         # Its disk may have any keys.
         return [member.node_id]
-    if known is not None and (known.boot, known.since_index) == (member.boot, member.since_index):
+    is_same_boot = known is not None and (known.boot, known.since_index) == (member.boot, member.since_index)
+    has_returned = known is not None and member.is_alive and not known.is_alive
+    if is_same_boot and not has_returned:
         return []
-    # While it replays the log, it may sync with the others by a ring that is forgotten.
+    # Until it has applied the log, it may send to the others by a ring that is forgotten.
     return [each.node_id for each in after.members.values() if each.may_vote and (each.is_alive or each is member)]
 
 
-def _with_any_slot(state: ControlState, nodes: Iterable[int]) -> ControlState:
-    """Return the state in which some more members may have any slot."""
-    known = (each.node_id for former in state.former_rings if not former.length for each in former.ring)
-    ring = tuple(RingMember(node_id, 0) for node_id in sorted(state.members.keys() & {*known, *nodes}))
-    return replace(state, former_rings=(*(each for each in state.former_rings if each.length), FormerRing(state.version, ring)))
+def _any_slot_members(state: ControlState) -> set[int]:
+    return {each.node_id for former in state.former_rings if not former.length for each in former.ring}
+
+
+def _with_any_slot(state: ControlState, nodes: Iterable[int], version: int) -> ControlState:
+    """Return the state in which some more members may have any slot. ``version`` identifies the new record."""
+    ring = tuple(RingMember(node_id, 0) for node_id in sorted(state.members.keys() & {*_any_slot_members(state), *nodes}))
+    return replace(state, former_rings=(*(each for each in state.former_rings if each.length), FormerRing(version, ring)))

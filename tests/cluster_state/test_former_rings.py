@@ -14,6 +14,7 @@ from hypercache.cluster_state.commands import (
     FoundCluster,
     RaiseFeatureLevel,
     RemoveMember,
+    ReportAnySlot,
     SetMemberState,
 )
 from hypercache.cluster_state.former_rings import next_forgetting
@@ -97,6 +98,21 @@ def test_a_restart_concerns_the_members_that_run() -> None:
     assert rings.with_any_slot() == [1, 2, 3]
 
 
+def test_the_return_of_a_member_concerns_those_to_which_it_may_send_by_a_forgotten_ring() -> None:
+    rings = Rings()
+    rings.run(SetMemberState(3, MemberState.DOWN))
+    rings.plan((1, 2, 4), done=False)
+    rings.run(next_forgetting(rings.state, {1, 2, 4}), SetMemberState(3, MemberState.UP))
+    assert rings.holds_back_everywhere(4)
+
+
+def test_a_report_of_any_slot_outlasts_the_forgetting_that_was_proposed_before_it() -> None:
+    rings = Rings()
+    rings.run(node(5))
+    rings.run(ReportAnySlot(2), next_forgetting(rings.state, {5}))
+    assert rings.with_any_slot() == [2, 5]
+
+
 def test_shorter_replica_lists_concern_all_members() -> None:
     rings = Rings()
     rings.run(CreateStore("wide", Level.ASYNC, replicas=5), DropStore("wide"))
@@ -114,7 +130,7 @@ def test_a_base_peer_concerns_all_members_also_after_its_removal() -> None:
 def test_nothing_is_recorded_below_level_5_and_its_raise_concerns_all_members() -> None:
     rings = Rings(level=4)
     rings.plan((1, 2, 4))
-    rings.run(node(2, boot=2))
+    rings.run(node(2, boot=2), ReportAnySlot(2))
     assert not rings.state.former_rings
     assert rings.holds_back_everywhere(3)
     rings.run(RaiseFeatureLevel(5, tuple((each.node_id, each.boot, 0) for each in rings.state.members.values())))

@@ -36,6 +36,10 @@ class DataPlane:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
         return False
 
+    def takes_any_slot(self) -> bool:
+        """Return whether this boot may get keys of any slot, whatever the ring is."""
+        return False
+
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0

@@ -26,6 +26,7 @@ from hypercache.cluster_state.commands import (
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
+    ReportAnySlot,
     ReportPlugins,
     ReportUnsaved,
     SetDefaultSharding,
@@ -36,6 +37,7 @@ from hypercache.cluster_state.commands import (
     proposal,
 )
 from hypercache.cluster_state.feature_level import loses_features
+from hypercache.cluster_state.former_rings import may_have_any_slot
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_supported
@@ -290,8 +292,8 @@ class Reconciler:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
         In order: its address for Redis Cluster clients and its zone, which must precede its slots; its configured weight and
-        sharding; its store plug-ins; that it has closed its clients, if it is leaving; whether it is in sync; the failovers that it
-        confirms; and the age of its snapshot.
+        sharding; its store plug-ins; that it may have any slot; that it has closed its clients, if it is leaving; whether it is in
+        sync; the failovers that it confirms; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -307,6 +309,8 @@ class Reconciler:
             return SetDefaultSharding(own.node_id, self._sharding)
         if known.plugins != self._plugins and state.feature_level >= FIRST_COMMITTED_LEVEL:
             return ReportPlugins(own.node_id, self._plugins)
+        if self._data.takes_any_slot() and not may_have_any_slot(state, own.node_id):
+            return ReportAnySlot(own.node_id)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
         if not state.in_ring(own.node_id):
@@ -487,6 +491,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
+    if isinstance(command, ReportAnySlot):
+        return f"node {state.format_nodes(command.node_id)} applies the changes of a non-member, and may have keys of any slot"
     if isinstance(command, ForgetRings):
         return "the nodes have dropped the slots of former rings"
     return str(command)

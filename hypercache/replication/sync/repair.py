@@ -21,6 +21,7 @@ from hypercache.limits import (
     ANTI_ENTROPY_DIGESTS_COUNT,
     ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
     ANTI_ENTROPY_SLICE_COUNT,
+    CLOCK_SKEW_MAX_SECONDS,
     FORMER_SLOTS_SECONDS,
     REPAIR_DOUBT_SECONDS,
     REPAIR_JOINT_SLOTS_COUNT,
@@ -154,7 +155,9 @@ class Repair:
         if any(job.slots for jobs in self._anti_entropy.jobs.values() for job in jobs):
             # The sync may have begun under a former ring.
             self._unsettled_at = now
-        if now < self._unsettled_at + FORMER_SLOTS_SECONDS or 0 < unsaved_since_ms <= self._dropped_ms:
+        # The clock may have stepped back between a snapshot and a drop.
+        is_on_disk = 0 < unsaved_since_ms <= self._dropped_ms + CLOCK_SKEW_MAX_SECONDS * 1000
+        if is_on_disk or now < self._unsettled_at + FORMER_SLOTS_SECONDS:
             return True
         view = self._replicator.ring.view
         return any(self._former_slots(store, view.of(name)) for name, store in self._keyspace.stores.items() if store.log is None)

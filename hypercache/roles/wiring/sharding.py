@@ -224,7 +224,11 @@ class ShardingWiring(DataPlane):
 
     def has_former_slots(self) -> bool:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
-        return self.replication.repair.has_former_slots(self.unsaved_since())
+        return self.takes_any_slot() or self.replication.repair.has_former_slots(self.unsaved_since())
+
+    def takes_any_slot(self) -> bool:
+        """Return whether this boot may get keys of any slot, whatever the ring is."""
+        return self.applier.has_non_member_changes
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""

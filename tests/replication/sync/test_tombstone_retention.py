@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.changes.record_codec import set_message
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 
@@ -115,3 +116,32 @@ def test_a_deleted_key_of_an_unsharded_store_stays_deleted(monkeypatch: pytest.M
     cluster.delete_while_out(number)
     assert cluster.buried() == set(KEYS)
     cluster.assert_stays_deleted(number)
+
+
+def test_a_deleted_key_stays_deleted_if_a_non_member_wrote_it_to_a_node_without_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Deleting(monkeypatch)
+    key, sharding = min(set(KEYS) - cluster.held(5)), cluster.node(5).sharding
+    with patch.object(sharding.replication.repair, "_drop_slots"):
+        sharding.applier.apply(set_message("default", key, b"w", 0), None, int(cluster.world.hosts[5].wall() * 1000), member=False)
+        sharding.replication.changes.dispatch_if_changed()
+        cluster.run(15.0)
+        assert cluster.ask(1, "GET", key) == b"w"
+        cluster.pause(5)
+    cluster.delete_while_out(5)
+    cluster.resume(5)
+    cluster.wait(lambda: cluster.state.in_ring(5) and not cluster.buried(), 90, step=0.5)
+    assert cluster.ask(1, "GET", key) is None
+
+
+@pytest.mark.parametrize("snapshot_ms", [-1000, 30_000])
+def test_a_dropped_slot_counts_until_a_snapshot_that_is_later_by_any_clock(snapshot_ms: int) -> None:
+    cluster = SimulatedCluster(2, "replication.replicas=1", "replication.repair_interval=1", vnodes=16)
+    cluster.fill()
+    assert cluster.ask(1, "HYPERCACHE.NODE", "DRAIN", 2) == b"OK"
+    repair = cluster.node(2).sharding.replication.repair
+    cluster.wait(lambda: repair.dropped, step=0.1)
+    dropped_ms = int(cluster.world.hosts[2].wall() * 1000)
+    cluster.wait(lambda: not repair.has_former_slots(0), step=0.5)
+    # A snapshot with a later time precedes the drop if the clock has stepped back.
+    assert repair.has_former_slots(dropped_ms + snapshot_ms)
+    assert not repair.has_former_slots(dropped_ms + 90_000)
