@@ -347,7 +347,7 @@ class RingReplicator(Sink):
             self.changes.schedule_dispatch()
             if self._collected:
                 self._send_collected(requests_acks=True)
-        planned: Container[int] = next(iter(self._plans.values())).senders if self._plans else ()
+        planned = self._planned_members()
         for peer in self._peers.values():
             peer.request_acks(is_planned=peer.node_id in planned)
 
@@ -523,6 +523,10 @@ class RingReplicator(Sink):
         self._unplanned[store] = [*(node_id for node_id in members if node_id not in senders), *base_peers]
         return plan, not self._unplanned[store]
 
+    def _planned_members(self) -> Container[int]:
+        """Return members that are known to be steady: those of one plan."""
+        return next(iter(self._plans.values())).senders if self._plans else ()
+
     def _forget_plans(self) -> None:
         """Invalidate the plans, because a member may no longer be steady. Their senders see that the old dict is empty."""
         self.changes.plans.clear()
@@ -628,9 +632,10 @@ class RingReplicator(Sink):
         now_ms = self._now_ms()
         positions = None
         retry_at_ms = 0
+        planned = self._planned_members()
         for peer in [*self._peers.values()]:
             feed = peer.feed
-            if peer.link is None:
+            if peer.link is None or (peer.node_id in planned and not feed.overflowed):
                 continue
             if feed.overflowed and feed.extended:
                 self.on_sync_needed(peer.node_id, True)
