@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from hypercache.testing.cluster.quorum_scenarios import DATAPLANE_SECONDS, simulate_data
 from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
+from hypercache.testing.cluster.standby.simulation import STANDBY_SECONDS, simulate_standby
 from hypercache.testing.raft.simulation import SimulationError, simulate
 from hypercache.testing.sim.seeds import run_seeds
 
@@ -17,6 +18,7 @@ _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {
     "group": (simulate, 60.0),
     "dataplane": (simulate_data, DATAPLANE_SECONDS),
     "cluster": (simulate_cluster, CLUSTER_SECONDS),
+    "standby": (simulate_standby, STANDBY_SECONDS),
 }
 
 
@@ -56,6 +58,7 @@ def _parser() -> argparse.ArgumentParser:
     kind.add_argument(
         "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores"
     )
+    kind.add_argument("--standby", dest="kind", action="store_const", const="standby", help="simulate a cluster and its standby")
     parser.set_defaults(kind="group")
     parser.add_argument("--seed", type=int, help="run one seed and print its outcome")
     parser.add_argument("--seeds", default="0-99", help="range of seeds to run: FIRST-LAST")

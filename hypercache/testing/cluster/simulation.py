@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.control.features import FEATURES
 from hypercache.cluster_state.feature_level import cluster_level
-from hypercache.cluster_state.state import MemberState
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.director import Director
@@ -121,7 +120,7 @@ class _Run:
         self._nemesis.stop()
         load.stop()
         # Rebalancing may continue, so the convergence time counts from its end.
-        self._wait(self._is_settled, _MOVING_SECONDS, "the members and the ring are not as they should be")
+        self._wait(world.unsettled_reason, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
         self._wait(self._has_right_level, QUIET_SECONDS, "the feature level is wrong")
         if isinstance(load, ClusterLoad):
@@ -142,7 +141,7 @@ class _Run:
             raise InvariantError(violation)
 
         def unrecovered() -> str:
-            reason = self._is_settled() or load.divergence()
+            reason = self.world.unsettled_reason() or load.divergence()
             return reason if reason and (director.must_recover or load.is_recoverable()) else ""
 
         # Restarted nodes must open the store before the check can detect that they have lost it.
@@ -176,24 +175,6 @@ class _Run:
             if self.world.clock.seconds() >= end:
                 raise InvariantError(f"{seconds:g} s after all faults were repaired, {what}: {reason}")
             self._advance(_POLL_INTERVAL_SECONDS)
-
-    def _is_settled(self) -> str:
-        """Describe what is unsettled in the membership or the ring, or return an empty string."""
-        world = self.world
-        state = world.log.state
-        if state.plan is not None:
-            return f"a plan is under way: {state.plan.reason}"
-        for node_id, member in state.members.items():
-            if member.state is not MemberState.UP or not (member.is_in_sync or not state.in_ring(node_id)):
-                return f"node {node_id} is {member.state}, {'' if member.is_in_sync else 'not '}in sync"
-            if bool(member.vnodes) is not state.in_ring(node_id):
-                return f"node {node_id} weighs {member.vnodes}, and {'has' if state.in_ring(node_id) else 'lacks'} slots"
-        for host in world.hosts.values():
-            if not host.left and (host.is_stopping or not host.alive):
-                return f"node {host.number} is restarting"
-            if host.node is not None and host.node.control.applied != world.log.last:
-                return f"node {host.number} has not applied the whole log"
-        return ""
 
     def _has_right_level(self) -> str:
         """Describe a node whose feature level or feature gates differ from what all members support, or return an empty string."""

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.commands import AddMember
 from hypercache.cluster_state.sharding import anchor_slot
-from hypercache.cluster_state.state import NodeKind
+from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.config import Settings, load_settings
 from hypercache.plugin_loader import Plugins
 from hypercache.releases import FEATURE_LEVEL
@@ -139,12 +139,30 @@ class World:
         """Return whether all nodes run, reach each other, and are marked as up and in sync."""
         members = self.log.state.members
         return all(
-            members[number].may_be_primary
+            number in members
+            and members[number].may_be_primary
             and not host.is_stopping
             and members[number].boot == host.identity.boot
             and all(self.log.reaches(number, other) for other in self.hosts)
             for number, host in self.hosts.items()
         )
+
+    def unsettled_reason(self) -> str:
+        """Describe what is unsettled in the membership or the ring, or return an empty string."""
+        state = self.log.state
+        if state.plan is not None:
+            return f"a plan is under way: {state.plan.reason}"
+        for node_id, member in state.members.items():
+            if member.state is not MemberState.UP or not (member.is_in_sync or not state.in_ring(node_id)):
+                return f"node {node_id} is {member.state}, {'' if member.is_in_sync else 'not '}in sync"
+            if bool(member.vnodes) is not state.in_ring(node_id):
+                return f"node {node_id} weighs {member.vnodes}, and {'has' if state.in_ring(node_id) else 'lacks'} slots"
+        for host in self.hosts.values():
+            if not host.left and (host.is_stopping or not host.alive):
+                return f"node {host.number} is restarting"
+            if host.node is not None and host.node.control.applied != self.log.last:
+                return f"node {host.number} has not applied the whole log"
+        return ""
 
     def step_clocks(self, seconds: float, within: float = 0.0) -> None:
         """Move all wall clocks forward, or back if ``seconds`` is negative. Each steps at a random time ``within`` seconds."""

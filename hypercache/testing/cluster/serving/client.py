@@ -62,7 +62,7 @@ class PersistentClient:
             self.pushes.append(reply)
             return
         command = b" ".join(self._commands[len(self._replies)])
-        self._world.trace(f"{command[:60]!r} at {self.machine.name}: {reply!r}")
+        self._world.trace(f"{command[:60]!r} at {self.machine.name}: {reply!r:.500}")
         self._replies.append(reply)
         if len(self._replies) == len(self._commands):
             done, self._done = self._done, None
