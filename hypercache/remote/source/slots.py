@@ -3,7 +3,7 @@
 All attributes are slot sets (`hypercache.slots.slots_in`). A new slot goes through these steps:
 
     due --digest--> equal: ready
-                    the standby has no records: ready and missing
+                    the standby has no records: missing, and ready once all other slots are
                     otherwise: differing --summary--> ready, with the keys that differ
     ready --its keys are put into a unit--> streaming
 
@@ -51,6 +51,7 @@ class SlotStates:
         self.recorded = 0  # the slots whose changed keys are held back
         self._due = 0
         self._differing = 0
+        self._postponed = 0  # missing slots that are not ready yet
 
     @property
     def syncing(self) -> int:
@@ -71,6 +72,8 @@ class SlotStates:
         self.missing &= slots
         self.recorded &= slots
         self._differing &= slots
+        self._postponed &= slots
+        self._end_postponement()
 
     def reset(self) -> None:
         """Assume nothing about the standby. The results of the queries in flight must be ignored."""
@@ -129,10 +132,18 @@ class SlotStates:
         """Apply the answers of the standby's primaries."""
         missing = asked.digests & flags_of(slot for each in findings for slot in numbers_in(each.missing))
         differing = asked.digests & flags_of(slot for each in findings for slot in numbers_in(each.differing))
-        self.missing |= missing & asked.new
-        self.ready |= asked.new & ~differing
+        self._postponed |= missing & asked.new
+        self.ready |= asked.new & ~(missing | differing)
         self.recorded &= ~(asked.new & (missing | differing))
         self._differing |= differing | missing & ~asked.new
+        self._end_postponement()
+
+    def _end_postponement(self) -> None:
+        """Make the missing slots ready. Ahead of the deletions in other slots, they could fill the standby's memory for good."""
+        if self._postponed and self.syncing == self.ready | self._postponed:
+            self.ready |= self._postponed
+            self.missing |= self._postponed
+            self._postponed = 0
 
 
 def _summary_of(store: Store, slot: int) -> bytes:
