@@ -120,7 +120,8 @@ class Pairing:
     def _check_standby(self, request: Enlist, previous: Remote | None) -> None:
         state, databases = self._cluster.state(), self._cluster.keyspace.databases
         if shared := sorted(state.members.keys() & set(request.node_ids)):
-            raise RemoteError(f"both clusters have a node with the id {shared[0]}; a standby must be another cluster")
+            advice = "check the address, or create the standby again with other values of node.id"
+            raise RemoteError(f"both clusters have a node with the id {shared[0]}; {advice}")
         if state.feature_level < LOSSES_LEVEL:
             raise RemoteError(f"the standby requires {describe_level(LOSSES_LEVEL)}; hypercache status shows what holds it back")
         self._check_tier("the standby")
