@@ -974,10 +974,14 @@ REMOTE_DIAL_SECONDS: Final = 5.0
 REMOTE_ATTEMPTS_COUNT: Final = 4  # failed sessions in a row, after which a node tries the next address
 REMOTE_RETRY_FIRST_SECONDS: Final = 0.05
 REMOTE_RETRY_MAX_SECONDS: Final = 2.0
+# Each retry sends the backlog again. While the standby is full, the delay grows until that stays below this rate.
+REMOTE_FULL_BYTES_PER_SECOND: Final = 256 * KIB
+REMOTE_FULL_RETRY_MAX_SECONDS: Final = 30.0
 # How long a standby's primary waits for its replicas, and a node for the report of another.
 REMOTE_REPLICAS_SECONDS: Final = 30.0
 REMOTE_POLL_SECONDS: Final = 2.0
 REMOTE_PROMOTE_SECONDS: Final = 10.0
+REMOTE_COMMAND_SECONDS: Final = 60.0  # how much longer than usual a proxy waits for the reply to HYPERCACHE.REMOTE
 # The standby's cluster state records this often up to when it has all writes, less the time that its logs may not have synced.
 REMOTE_RECORD_SECONDS: Final = 60.0
 REMOTE_UNSYNCED_SECONDS: Final = 30.0

@@ -31,6 +31,7 @@ from hypercache.limits import (
     FORWARD_WAITS_MAX_COUNT,
     FORWARDS_MAX_COUNT,
     KEPT_VALUE_MIN_BYTES,
+    REMOTE_COMMAND_SECONDS,
 )
 from hypercache.net.peers.retry import RETRYABLE_CODES
 from hypercache.resp.execution.call import INTERNAL_ERROR
@@ -61,9 +62,6 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
-
-_REMOTE_SECONDS: Final = 60.0
-"""Added to the timeout of a command that waits for another cluster."""
 
 MOVED: Final = b"-MOVED "
 NOT_YET_REPLY: Final = error(NOT_YET)
@@ -237,7 +235,7 @@ class Forwarding:
         message = wire.Command(session.resp, flags | session_flags, store, commands)
         try:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
-            timeout = self._timeout + (_REMOTE_SECONDS if ASKS_REMOTE in first.traits else first.timeout)
+            timeout = self._timeout + (REMOTE_COMMAND_SECONDS if ASKS_REMOTE in first.traits else first.timeout)
             (link.kept if retain else link).ask(message, on_response, timeout=timeout, extension=extension)
         except MessageTooLargeError as exc:
             did_not_run(node, session, tasks)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tests.remote.pairs import ask, catch_up, pair
+from hypercache import limits
+from tests.remote.pairs import ask, catch_up, pair, status
 
 VALUE = b"x" * 20_000
 
@@ -30,3 +31,17 @@ def test_standby_with_room_for_the_source_but_not_for_both_key_sets_catches_up()
     source.link.heal()
     catch_up(source)
     assert ask(standby, "MGET", "old0", "new0") == [None, VALUE]
+
+
+def test_backlog_for_a_full_standby_is_not_sent_again_and_again(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "REMOTE_FULL_BYTES_PER_SECOND", len(VALUE))
+    source, standby = pair()
+    limit_memory(standby, 1000)
+    fill(source, "key", 10)
+    source.run(10.0)
+    before = status(source)["default"]["sent-bytes"]
+    source.run(12.0)
+    row = status(source)["default"]
+    assert (row["state"], row["sent-bytes"] - before < 30 * len(VALUE)) == ("full", True)
+    limit_memory(standby, 10_000_000)
+    catch_up(source)

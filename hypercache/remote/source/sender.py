@@ -24,7 +24,7 @@ from hypercache.errors import RemoteError
 from hypercache.remote.connection import ignore, within
 from hypercache.remote.messages import Receipt, Summary, Unit
 from hypercache.remote.source.copied_store import CopiedStore, Sent
-from hypercache.resp.remotes import HELD, OFFLINE
+from hypercache.resp.remotes import FULL, HELD, OFFLINE
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 _log = Logger()
-_BACKOFF: Final = Backoff(limits.REMOTE_RETRY_FIRST_SECONDS, limits.REMOTE_RETRY_MAX_SECONDS)
 _SILENT: Final = "the standby does not respond"
 
 
@@ -84,6 +83,7 @@ class Sender:
         self._session = self._number = self._failures = 0
         self._in_flight: deque[_InFlight] = deque()
         self._in_flight_bytes = 0
+        self._requeued_bytes = 0  # those that were in flight when the last session ended
         self._incarnation: Incarnation | None = None
         self._error: RemoteError | None = None  # why the last session ended, until the standby accepts data again
         self._logged_state = ""
@@ -173,7 +173,7 @@ class Sender:
 
     async def _run(self) -> None:
         while True:
-            await deferLater(self._clock, _BACKOFF.delay(self._failures - 1) if self._failures else 0)
+            await deferLater(self._clock, self._retry_delay() if self._failures else 0)
             if not (self.slot_count and self._cluster.is_current):
                 await deferLater(self._clock, limits.REMOTE_IDLE_SECONDS)
                 continue
@@ -187,6 +187,13 @@ class Sender:
                 raise
             except Exception as error:  # noqa: BLE001 - nothing else would start the next session
                 self._note_failure(self._log_unexpected(error), began)
+
+    def _retry_delay(self) -> float:
+        limit = limits.REMOTE_RETRY_MAX_SECONDS
+        if self._error is not None and self._error.state == FULL:
+            seconds = self._requeued_bytes / limits.REMOTE_FULL_BYTES_PER_SECOND
+            limit = max(limit, min(seconds, limits.REMOTE_FULL_RETRY_MAX_SECONDS))
+        return Backoff(limits.REMOTE_RETRY_FIRST_SECONDS, limit).delay(self._failures - 1)
 
     def _note_failure(self, error: RemoteError, since: float) -> None:
         if self._error is None:
@@ -256,7 +263,7 @@ class Sender:
             return
         in_flight, self._channel = list(self._in_flight), None
         self._in_flight.clear()
-        self._in_flight_bytes = 0
+        self._requeued_bytes, self._in_flight_bytes = self._in_flight_bytes, 0
         for unit in in_flight:
             unit.result.cancel()
             for store, sent in unit.sections.items():
