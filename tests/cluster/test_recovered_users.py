@@ -8,12 +8,21 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from hypercache.cluster.control.recovered_users import last_state, last_users
-from hypercache.cluster_state.commands import ChangeMetadata, ChangeUsers, CreateStore, UserChange, proposal
-from hypercache.cluster_state.state import ControlState, encode_state
+from hypercache.cluster_state.commands import (
+    ChangeLibraries,
+    ChangeMetadata,
+    ChangeUsers,
+    CopyFromRemote,
+    CreateStore,
+    UserChange,
+    proposal,
+)
+from hypercache.cluster_state.state import ControlState, Definitions, Remote, Role, encode_state
 from hypercache.persistence.raft.log import Recovered
 from hypercache.raft import Configuration, EntryType, HardState, SnapshotMeta
 from hypercache.raft.sessions import Sessions
 from hypercache.raft_stores.snapshot_chunks import frame
+from hypercache.scripting.libraries import Library
 from hypercache.wire.messages import LogEntry, Propose
 
 if TYPE_CHECKING:
@@ -46,3 +55,12 @@ def test_a_retried_proposal_counts_once() -> None:
     storage: Any = None
     state = last_state(storage, Recovered(HardState(), SnapshotMeta(0, 0, Configuration((1,))), entries))
     assert state.metadata["default", "p"].entries == {b"kept": b"v"}
+
+
+def test_definitions_of_a_standby_follow_the_deletion_of_its_own_library() -> None:
+    state = ControlState(libraries={"lib": Library("lib", b"own", ())}, remotes={"dr": Remote("dr", 1, Role.STANDBY, ())})
+    storage: Any = SimpleNamespace(load_snapshot=lambda: iter([Sessions().encode(), frame(encode_state(state))]))
+    copy = CopyFromRemote("dr", 1, Definitions(libraries=(Library("lib", b"copy", ()),)))
+    entries = [entry(1, ChangeLibraries(drop=("lib",))), entry(2, copy)]
+    state = last_state(storage, Recovered(HardState(), SnapshotMeta(7, 1, Configuration((1,))), entries))
+    assert state.remotes["dr"].copied_libraries == ("lib",)
