@@ -96,3 +96,7 @@ class _Transport(StringTransport):
     def loseConnection(self) -> None:
         self.disconnecting = True
         self._changed()
+
+    def unregisterProducer(self) -> None:
+        """Unregister the producer, if there is one. Like a socket, and unlike `StringTransport`, it may be closed twice."""
+        self.producer = self.streaming = None
