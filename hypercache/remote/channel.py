@@ -123,28 +123,28 @@ class Responder:
     def __init__(self, requests: Any, serve: Callable[[PeerLink, Any], Any]) -> None:
         self._decoder = msgspec.msgpack.Decoder(requests)
         self._serve = serve
-        self._pieces: WeakKeyDictionary[PeerLink, list[bytes]] = WeakKeyDictionary()
+        self._buffers: WeakKeyDictionary[PeerLink, bytearray] = WeakKeyDictionary()
 
     def handle(self, context: PeerContext, message: RemoteRequest) -> RemoteResponse | Deferred[RemoteResponse]:
         """Handle one piece."""
-        link, pieces = context.link, [message.piece]
-        if message.place != _ALONE:
-            earlier = self._pieces.pop(link, [])
-            if not message.place & _FIRST:
-                pieces = earlier
-                pieces.append(message.piece)
-            if not message.place & _LAST:
-                self._pieces[link] = pieces
-                return _CONTINUE
-        served = maybeDeferred(self._decode_and_serve, link, pieces).addErrback(_refusal_of)
+        link = context.link
+        # One buffer grows piece by piece. Joining the pieces at the end would stall the node, and need the memory twice.
+        data = bytearray() if message.place == _ALONE else self._buffers.pop(link, bytearray())
+        if message.place & _FIRST:
+            data.clear()
+        data += message.piece
+        if not message.place & (_LAST | _ALONE):
+            self._buffers[link] = data
+            return _CONTINUE
+        served = maybeDeferred(self._decode_and_serve, link, data).addErrback(_refusal_of)
         return served.addCallback(lambda result: RemoteResponse(msgspec.msgpack.encode(result)))
 
-    def _decode_and_serve(self, link: PeerLink, pieces: list[bytes]) -> Any:
+    def _decode_and_serve(self, link: PeerLink, data: bytearray) -> Any:
         try:
-            request = self._decoder.decode(b"".join(pieces))
+            request = self._decoder.decode(data)
         except msgspec.MsgspecError as error:
             raise RemoteError(f"malformed request: {error}") from None
-        pieces.clear()
+        data.clear()
         return self._serve(link, request)
 
 

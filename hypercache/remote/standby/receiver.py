@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
 _CHECK_SECONDS: Final = 2.0
 """A primary that waits for its replicas checks this often whether one is out of memory."""
 
+_FENCE_CHECK_SECONDS: Final = 0.02
+"""A primary that must confirm its view checks this often whether it has."""
+
 _OUT_OF_MEMORY: Final = "the standby is out of memory; raise its memory.maxmemory, or add nodes to it"
 
 
@@ -59,6 +63,9 @@ def accepting_remote(cluster: LocalCluster, unit: Unit) -> Remote:
 class Receiver:
     """Applies parts.
 
+    A large value can stall a node, which must then confirm its view. Parts wait for that, as commands do. If they were refused, the
+    source would send the value again and cause the next stall.
+
     Attributes:
         partial_ms: the latest `Unit.cut_ms` of a partial unit that was applied here.
     """
@@ -75,16 +82,37 @@ class Receiver:
         self._source = 0, 0, 0  # the pair, the epoch and `Remote.resumes`. Within those, the source's ring version only increases
         self._ring_version = 0  # the source's highest so far. A replaced primary has a lower one
         self._positions: dict[int, tuple[int, int]] = {}  # by source node: its session, and the last unit with a part for this node
+        self._waiting: deque[tuple[Part, float, Deferred[Any]]] = deque()  # with the time of arrival; the senders' windows limit it
 
     def receive(self, part: Part) -> Deferred[Receipt]:
         """Apply a part. The Deferred fails with RemoteError."""
         turn: Deferred[Any] = Deferred()
         turn.addCallback(lambda _: self._apply(part))
-        if self._scripts.suspended:
-            self._scripts.after(partial(turn.callback, None))
-        else:
-            turn.callback(None)
+        self._waiting.append((part, self._cluster.clock.seconds(), turn))
+        if len(self._waiting) == 1:
+            self._apply_waiting()
         return turn
+
+    def _apply_waiting(self) -> None:
+        while self._waiting:
+            part, arrived_at, turn = self._waiting[0]
+            if self._scripts.suspended:
+                self._scripts.after(self._apply_waiting)
+                return
+            if any(map(self._is_unserved, part.unit.sections)) and self._may_wait(part.ring_version, arrived_at):
+                self._cluster.clock.callLater(_FENCE_CHECK_SECONDS, self._apply_waiting)
+                return
+            turn.callback(None)
+            self._waiting.popleft()
+
+    def _is_unserved(self, section: Section) -> bool:
+        placement = self._cluster.placement
+        return bool(placement.unserved(section.store, placement.assigned(section.store)))
+
+    def _may_wait(self, ring_version: int, since: float) -> bool:
+        cluster = self._cluster
+        is_overdue = cluster.clock.seconds() > since + REMOTE_REPLICAS_SECONDS
+        return cluster.is_current and cluster.ring.committed.version == ring_version and not is_overdue
 
     def _apply(self, part: Part) -> Deferred[Receipt]:
         unit, keyspace, now_ms = part.unit, self._cluster.keyspace, self._cluster.now_ms()
@@ -110,7 +138,7 @@ class Receiver:
             self._source, self._ring_version, self._positions = source, unit.ring_version, {}
         position = self._positions.get(unit.node_id, (0, 0))
         is_next = position == (unit.session, part.previous) if part.previous else position[0] < unit.session
-        if not is_next or part.ring_version != cluster.ring.committed.version or self._scripts.suspended:
+        if not is_next or part.ring_version != cluster.ring.committed.version:
             raise RemoteError("the standby's ring is changing")
         for each in unit.sections:
             if not covers(state, remote, each.store) or store_identity(state, each.store) != each.identity:
@@ -119,7 +147,7 @@ class Receiver:
             if store is not None and self._applier.is_skewed(milliseconds_of(store.stamp), cluster.now_ms()):
                 raise RemoteError("the clock of a standby node has stepped back, and it has yet to correct its stamps")
             is_settling = each.query is not None and store is not None and store.settles
-            if is_settling or cluster.placement.unserved(each.store, cluster.placement.assigned(each.store)):
+            if is_settling or self._is_unserved(each):
                 raise RemoteError("slots of the standby are being handed over or flushed")
 
     def _require(self, response: object) -> None:
@@ -151,21 +179,28 @@ class Receiver:
         store = max(stores, key=acks.max_replicas, default=None)
         if store is None:
             return succeed(None)
-        wanted, refusals, began = acks.live_replicas(store), eviction.refusals, clock.seconds()
+        refusals, began, ring_version = eviction.refusals, clock.seconds(), self._cluster.ring.committed.version
 
-        def counted(asked_at: float, count: int) -> None:
-            now = clock.seconds()
-            if count >= wanted and not acks.is_fenced(store) and self._cluster.is_current:
+        def ask(wanted: int) -> None:
+            acks.count(store, wanted, _CHECK_SECONDS, partial(counted, wanted, clock.seconds()), token=result)
+
+        def counted(asked_for: int, asked_at: float, count: int) -> None:
+            now, is_fenced = clock.seconds(), acks.is_fenced(store)
+            # That number is 0 while this node is fenced.
+            wanted = max(asked_for, acks.live_replicas(store))
+            if count >= wanted and not is_fenced and self._cluster.is_current:
                 result.callback(None)
             elif eviction.refusals != refusals:
                 result.errback(RemoteError(_OUT_OF_MEMORY, FULL))
+            elif (is_fenced or wanted > asked_for) and self._may_wait(ring_version, began):
+                clock.callLater(_FENCE_CHECK_SECONDS, ask, wanted)
             elif now < asked_at + _CHECK_SECONDS / 2 or now > began + REMOTE_REPLICAS_SECONDS:
                 # The count ends early if a replica is out of reach.
                 result.errback(RemoteError("a replica at the standby does not acknowledge"))
             else:
-                acks.count(store, wanted, _CHECK_SECONDS, partial(counted, now), token=result)
+                ask(wanted)
 
-        acks.count(store, wanted, _CHECK_SECONDS, partial(counted, began))
+        ask(acks.live_replicas(store))
         return result
 
 
