@@ -1,4 +1,4 @@
-"""Sequences of events in which the simulator has found faults, each in its shortest form."""
+"""Sequences of events in which the simulator or the trials have found faults, each in its shortest form."""
 
 from __future__ import annotations
 
@@ -109,3 +109,16 @@ def test_standby_gets_its_stamps_again_after_its_clock_has_stepped_back() -> Non
     standby.step_clocks(100.0)
     catch_up(source)
     assert len({each.node(each.first).keyspace.stores["default"].record(b"key").stamp for each in (source, standby)}) == 1
+
+
+@pytest.mark.parametrize("side", [0, 1], ids=["source", "standby"])
+def test_clusters_agree_on_keys_that_have_expired_while_one_clock_was_ahead(side) -> None:
+    source, standby = clusters = pair()
+    ask(source, "SET", "key", "v", "EX", 800)
+    catch_up(source)
+    clusters[side].step_clocks(900.0)
+    wait_for(source, "held")
+    assert ask(clusters[side], "GET", "key") is None
+    clusters[side].step_clocks(-900.0)
+    catch_up(source)
+    assert ask(standby, "GET", "key") == ask(source, "GET", "key") == (None, b"v")[side]

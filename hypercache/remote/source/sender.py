@@ -87,6 +87,7 @@ class Sender:
         self._incarnation: Incarnation | None = None
         self._error: RemoteError | None = None  # why the last session ended, until the standby accepts data again
         self._logged_state = ""
+        self._was_skewed = False  # keys have then expired early in one cluster
         self._failing_since = self._sent_at = self._next_cut_at = self._repair_at = 0.0
         self._complete_ms = 0
         self._latest_cut_ms = 0  # of any acknowledged unit
@@ -236,8 +237,8 @@ class Sender:
         """Compare again if the standby may have lost what it has acknowledged."""
         then, self._incarnation = self._incarnation, now
         has_lost = self.remote.peer_losses not in (None, now.losses) if then is None else now.may_have_lost_since(then)
-        if has_lost:
-            self._complete_ms = 0
+        if has_lost or self._was_skewed:
+            self._complete_ms, self._was_skewed = 0, False
             for each in self._stores.values():
                 each.reset()
         elif then is None or now.ring_version != then.ring_version:
@@ -247,6 +248,7 @@ class Sender:
         self._note_time(receipt.now_ms)
         skew_ms = max(sent_ms - receipt.now_ms, receipt.now_ms - self._cluster.now_ms())
         if skew_ms > self._settings.clock_skew_max * 1000:
+            self._was_skewed = True
             raise RemoteError("the clocks of the clusters differ by more than replication.clock_skew_max; correct them", HELD)
         self._latest_cut_ms = max(self._latest_cut_ms, sent_ms)
 
