@@ -104,7 +104,7 @@ class PlanReport(Message, frozen=True, gc=False):
     slots_total: int  # the slots that it gains
     records: int  # records received for them
     bytes: int
-    view: int = 0  # the ring version that the report refers to, if there are quorum stores; else 0
+    view: int = 0  # the ring version that the report refers to, with quorum stores or from feature level 5 on; else 0
 
 
 class Barrier(Message, frozen=True, gc=False):
