@@ -43,6 +43,7 @@ NAMES = (
     "cluster",
     "cluster_clients",
     "rebalance",
+    "cluster_size",
     "proxy",
     "workers",
     "client",
@@ -81,6 +82,7 @@ _MODULES = {"json": "json_documents"}
 )
 @click.option("--capacity", type=click.FloatRange(0, 1, min_open=True), default=0.1, help="The share of keys that fit (eviction).")
 @click.option("--scale", type=click.FloatRange(0, min_open=True), default=1, help="A factor for the amount of data (transfer).")
+@click.option("--nodes", default="", help="The numbers of nodes, such as 3,12 (cluster_size).")
 def main(
     names: tuple[str, ...],
     rounds: int | None,
@@ -94,6 +96,7 @@ def main(
     traces: Path | None,
     capacity: float,
     scale: float,
+    nodes: str,
 ) -> None:
     """Measure HyperCache, as ratios against a peer in the same run on this machine."""
     chosen = [name for name in names if name in NAMES]
@@ -105,6 +108,7 @@ def main(
     options: dict[str, dict[str, Any]] = {
         "commands": selection | {"seconds": seconds},
         "blocked": {"only": selection["only"]},
+        "cluster_size": {"only": selection["only"], "nodes": [int(count) for count in nodes.split(",") if count]},
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
