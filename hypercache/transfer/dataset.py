@@ -16,7 +16,7 @@ from hypercache.transfer.fingerprints import Fingerprint, UnknownCommandError, r
 from hypercache.values.rdb_modules import NO_CONVERTERS, Converters
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from hypercache.transfer.connection import Argument, Server
 
@@ -38,31 +38,50 @@ def open_dataset(server: Server, converters: Converters = NO_CONVERTERS) -> Iter
         if first.info("cluster").get("cluster_enabled") != "1":
             yield Dataset(first, [first] * SLOTS, converters)
             return
-        by_slot: dict[int, tuple[str, int]] = {}
-        for low, high, (host, port, *_), *_ in first.call("CLUSTER", "SLOTS"):
-            by_slot |= dict.fromkeys(range(low, high + 1), (host.decode() if host else first.address[0], port))
-        if len(by_slot) < SLOTS:
-            raise TransferError(f"{SLOTS - len(by_slot):,} slots of the cluster of {first.name} have no primary")
-        if _forwards(first, by_slot):
-            by_slot = dict.fromkeys(by_slot, first.address)
-        primaries = {
-            address: first if address == first.address else stack.enter_context(Connection(server, address))
-            for address in dict.fromkeys(by_slot.values())
-        }
-        yield Dataset(first, [primaries[by_slot[slot]] for slot in range(SLOTS)], converters)
+        connections = {first.address: first}
+
+        def route() -> list[Connection]:
+            by_slot = _primaries_of(first)
+            for address in dict.fromkeys(by_slot.values()):
+                if address not in connections:
+                    connections[address] = stack.enter_context(Connection(server, address))
+            return [connections[by_slot[slot]] for slot in range(SLOTS)]
+
+        yield Dataset(first, route(), converters, route=route)
+
+
+def _primaries_of(server: Connection) -> dict[int, tuple[str, int]]:
+    """Return the address at which each slot of the selected store is read."""
+    by_slot: dict[int, tuple[str, int]] = {}
+    for low, high, (host, port, *_), *_ in server.call("CLUSTER", "SLOTS"):
+        by_slot |= dict.fromkeys(range(low, high + 1), (host.decode() if host else server.address[0], port))
+    if len(by_slot) < SLOTS:
+        raise TransferError(f"{SLOTS - len(by_slot):,} slots of the cluster of {server.name} have no primary")
+    return dict.fromkeys(by_slot, server.address) if _forwards(server, by_slot) else by_slot
 
 
 def _forwards(server: Connection, by_slot: Mapping[int, tuple[str, int]]) -> bool:
-    """Return whether a server answers for several primaries, as HyperCache's plain port does. Its SCAN then has all keys."""
+    """Return whether a server answers for all primaries, as HyperCache's plain port does. Its SCAN then has all keys."""
     keys = {by_slot[slot_of(key)]: key for key in (b"%d" % number for number in range(SLOTS))}
-    return len(keys) > 1 and not any(isinstance(server.attempt("EXISTS", key), ReplyError) for key in keys.values())
+    return not any(isinstance(server.attempt("EXISTS", key), ReplyError) for key in keys.values())
 
 
 class Dataset:
-    """The keys of the selected store. ``first`` is the server that the user named. All methods raise TransferError."""
+    """The keys of the selected store. ``first`` is the server that the user named. All methods raise TransferError.
 
-    def __init__(self, first: Connection, by_slot: Sequence[Connection], converters: Converters = NO_CONVERTERS) -> None:
+    ``route`` returns ``by_slot`` for the store that ``first`` has selected: each store of HyperCache can have other primaries.
+    """
+
+    def __init__(
+        self,
+        first: Connection,
+        by_slot: Sequence[Connection],
+        converters: Converters = NO_CONVERTERS,
+        *,
+        route: Callable[[], Sequence[Connection]] | None = None,
+    ) -> None:
         self._converters = converters
+        self._route = route
         self.first = first
         self._by_slot = by_slot
         self._primaries = list(dict.fromkeys(by_slot))
@@ -80,14 +99,11 @@ class Dataset:
 
     def select(self, store: int | str | None) -> bool:
         """Select a store. Returns False for None or a database number that the server lacks, which then counts as empty."""
-        if store is None:
-            self._has_store = False
-            return False
-        for server in self._primaries:
-            reply = server.attempt("SELECT", store)
-            self._has_store = not isinstance(reply, ReplyError)
-            if not self._has_store and not (isinstance(store, int) and any(each in str(reply) for each in _NO_STORE)):
-                raise TransferError(f"{server.name} refused SELECT {store}: {reply}")
+        self._has_store = store is not None and _select(self.first, store)
+        if store is not None and self._has_store:
+            self._by_slot = self._by_slot if self._route is None else self._route()
+            self._primaries = list(dict.fromkeys(self._by_slot))
+            self._has_store = all(_select(each, store) for each in self._primaries if each is not self.first)
         return self._has_store
 
     def keys(self, pattern: bytes, sample: int) -> Iterator[list[bytes]]:
@@ -147,6 +163,13 @@ class Dataset:
         if line.startswith(("MOVED", "ASK")):
             raise TransferError(f"slots of {server.name} are moving, so keys could be missed; compare again afterwards")
         raise TransferError(f"{server.name} refused {name!s}: {line}")
+
+
+def _select(server: Connection, store: int | str) -> bool:
+    reply = server.attempt("SELECT", store)
+    if isinstance(reply, ReplyError) and not (isinstance(store, int) and any(each in str(reply) for each in _NO_STORE)):
+        raise TransferError(f"{server.name} refused SELECT {store}: {reply}")
+    return not isinstance(reply, ReplyError)
 
 
 def _pipeline(server: Connection, commands: Sequence[bytes]) -> Iterator[Any]:

@@ -169,6 +169,23 @@ def test_each_key_counts_once_although_all_nodes_list_it_and_its_store_has_a_num
     assert (result.keys, result.differences) == (4, {"missing": 1})
 
 
+def test_sharded_store_is_read_beside_an_unsharded_one_through_any_port(tmp_path, target):
+    with ProcessCluster(tmp_path) as source:
+        nodes = source.form()
+        run(nodes[0].resp_port, "HYPERCACHE.STORE CREATE wide SHARDING on; HYPERCACHE.STORE MAP 1 wide")
+        run(nodes[0].resp_port, "HYPERCACHE.STORE CREATE jobs SHARDING off; HYPERCACHE.STORE MAP 0 jobs")
+
+        def primaries(node, database):
+            with connect(node.resp_port) as client:
+                client.execute_command("SELECT", database)
+                return len({each[2][2] for each in client.execute_command("CLUSTER", "SLOTS")})
+
+        wait_until(lambda: all((primaries(each, 0), primaries(each, 1)) == (1, 3) for each in nodes), what="both layouts")
+        run(nodes[0].resp_port, "SET a 1; SELECT 1; SET b 1; SET c 1; SET d 1; SET e 1")
+        for port in [port for each in nodes for port in (each.resp_port, each.cluster_clients_port)]:
+            assert differences(port, target) == dict.fromkeys("abcde", "missing")
+
+
 @pytest.mark.parametrize("name", NEWER_SERVERS)
 def test_hash_whose_fields_have_expired_at_a_paused_server_is_no_difference(name, target, tmp_path):
     with redis_server(newer_server(name), tmp_path) as source, connect(source) as client:
