@@ -155,9 +155,7 @@ class Repair:
         if any(job.slots for jobs in self._anti_entropy.jobs.values() for job in jobs):
             # The sync may have begun under a former ring.
             self._unsettled_at = now
-        # The clock may have stepped back between a snapshot and a drop.
-        is_on_disk = 0 < unsaved_since_ms <= self._dropped_ms + CLOCK_SKEW_MAX_SECONDS * 1000
-        if is_on_disk or now < self._unsettled_at + FORMER_SLOTS_SECONDS:
+        if now < self._unsettled_at + FORMER_SLOTS_SECONDS or self._may_reload_dropped_slots(unsaved_since_ms):
             return True
         view = self._replicator.ring.view
         return any(self._former_slots(store, view.of(name)) for name, store in self._keyspace.stores.items() if store.log is None)
@@ -422,6 +420,16 @@ class Repair:
     def _former_slots(self, store: Store, view: View) -> int:
         """Return the slots in which a store has data although this node does not hold them (`slots_in`)."""
         return store.nonempty_slots() & ~view.slots_of(self._replicator.replicas_of(store))
+
+    def _may_reload_dropped_slots(self, unsaved_since_ms: int) -> bool:
+        """Return whether the snapshot, the log or the write-behind queue may have keys of a slot that was dropped."""
+        if not self.dropped:
+            return False
+        # The clock may have stepped back before the drop.
+        until_ms = self._dropped_ms + int(CLOCK_SKEW_MAX_SECONDS * 1000)
+        # All stores share the queue, so one that is further behind waits for something else.
+        stored = [each for each in map(self.stored_until, self._keyspace.stores.values()) if each is not None]
+        return 0 < unsaved_since_ms <= until_ms or max(stored, default=inf) < make_stamp(until_ms, 0)
 
     def _drop_slots(self, store: Store, slots: list[int], primaries: tuple[int, ...]) -> None:
         """Drop the slots that this node no longer holds, once their primary has all local data."""

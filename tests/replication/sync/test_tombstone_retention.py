@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from hypercache.changes.record_codec import set_message
+from hypercache.changes.stamps import make_stamp
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 
@@ -133,8 +134,8 @@ def test_a_deleted_key_stays_deleted_if_a_non_member_wrote_it_to_a_node_without_
     assert cluster.ask(1, "GET", key) is None
 
 
-@pytest.mark.parametrize("snapshot_ms", [-1000, 30_000])
-def test_a_dropped_slot_counts_until_a_snapshot_that_is_later_by_any_clock(snapshot_ms: int) -> None:
+@pytest.mark.parametrize("copy", ["snapshot", "write-behind queue"])
+def test_a_dropped_slot_counts_until_the_copies_on_disk_are_later_by_any_clock(copy: str) -> None:
     cluster = SimulatedCluster(2, "replication.replicas=1", "replication.repair_interval=1", vnodes=16)
     cluster.fill()
     assert cluster.ask(1, "HYPERCACHE.NODE", "DRAIN", 2) == b"OK"
@@ -142,6 +143,10 @@ def test_a_dropped_slot_counts_until_a_snapshot_that_is_later_by_any_clock(snaps
     cluster.wait(lambda: repair.dropped, step=0.1)
     dropped_ms = int(cluster.world.hosts[2].wall() * 1000)
     cluster.wait(lambda: not repair.has_former_slots(0), step=0.5)
-    # A snapshot with a later time precedes the drop if the clock has stepped back.
-    assert repair.has_former_slots(dropped_ms + snapshot_ms)
-    assert not repair.has_former_slots(dropped_ms + 90_000)
+
+    def counts(since_ms: int) -> bool:
+        repair.stored_until = lambda store: None if copy == "snapshot" else make_stamp(since_ms, 0)
+        return repair.has_former_slots(since_ms if copy == "snapshot" else 0)
+
+    # A copy with a later time precedes the drop if the clock has stepped back.
+    assert [counts(dropped_ms + later_ms) for later_ms in (-1000, 30_000, 90_000)] == [True, True, False]
