@@ -132,6 +132,7 @@ class StoreFigures(msgspec.Struct, array_like=True):
     lag_keys: int = 0
     syncing_slots: int = 0
     sent_bytes: int = 0
+    is_used: bool = False  # whether it has keys, or has sent some
 
 
 class Summary(msgspec.Struct):

@@ -37,6 +37,7 @@ def join_reports(state: ControlState, remote: Remote, databases: int, reports: M
             total.lag_keys += own.lag_keys
             total.syncing_slots += own.syncing_slots
             total.sent_bytes += own.sent_bytes
+            total.is_used |= own.is_used
     slots = sum(each.slots for each in current if each.summary is not None and each.summary.epoch == remote.epoch)
     losses = {each.standby_losses for each in summaries} - {None}
     joined.is_covered = slots == SLOTS * len(covered_stores(state, remote, databases))
@@ -57,7 +58,7 @@ def rows_of(
     unknown_lag_ms = 0 if summary.is_covered else max(1, age_ms)
     for name in names:
         figures = summary.stores.get(name, StoreFigures())
-        if is_numbered(name) and not (remote.stores or name == "default" or figures.sent_bytes or figures.lag_keys):
+        if is_numbered(name) and not (remote.stores or name == "default" or figures.is_used or figures.lag_keys):
             continue
         is_syncing = figures.syncing_slots or not summary.is_covered
         if name == "default" and not is_syncing:

@@ -57,6 +57,13 @@ def test_other_standby_is_held_until_the_source_is_promoted_back() -> None:
     source.wait(lambda: ask(other, "GET", "key") == b"1")
 
 
+def test_numbered_store_with_keys_keeps_its_row_after_a_promotion() -> None:
+    source, standby = pair()
+    in_store(source, 1, "SET", "key", "1")
+    assert remote(standby, "PROMOTE", "dr") == b"OK"
+    assert list(status(standby)) == ["default", "db1"]
+
+
 def test_own_store_of_a_promoted_standby_counts_as_not_copied_yet() -> None:
     source, standby = regions(1, 1)
     ask(standby, "HYPERCACHE.STORE", "CREATE", "own")

@@ -339,7 +339,8 @@ class CopiedStore:
         times = [each.since for each in in_flight] + ([self._syncing_since] if syncing else [])
         if self.has_changes:
             times.append(self._now() if self._changed_at is None else self._changed_at)
-        if not (times or self.sent_bytes or (store is not None and store.count)):
+        is_used = bool(self.sent_bytes or (store is not None and store.count))
+        if not (times or is_used):
             return None
         keys = abs(self._recorder.count) + len(self._waiting) + sum(len(each.keys) for each in in_flight)
         keys += store.count_among(syncing.to_bytes(SLOTS)) if store is not None and syncing else 0
@@ -347,4 +348,4 @@ class CopiedStore:
         # A slot is reported as syncing until the standby has acknowledged its copy.
         for copied in (self._requeued_slots if self._waiting else 0, *(each.copied for each in in_flight)):
             syncing |= copied
-        return StoreFigures(lag_ms, keys, syncing.bit_count(), self.sent_bytes)
+        return StoreFigures(lag_ms, keys, syncing.bit_count(), self.sent_bytes, is_used)
