@@ -258,9 +258,9 @@ class Remote(msgspec.Struct, frozen=True):
     name: str
     pair_id: int  # equal on both sides, and unique
     role: Role
-    addresses: tuple[str, ...]  # of the other cluster's remote port
+    addresses: tuple[str, ...]  # of the other cluster's remote port, as an operator has given them
     stores: tuple[str, ...] = ()  # the stores of the pair; empty for all that can be copied
-    learns_addresses: bool = False  # False if an operator has given them
+    advertised: tuple[str, ...] = ()  # the addresses that the other cluster has last reported
     epoch: int = 1  # increases with each promotion
     # `ControlState.data_losses` when the data was last known to be whole. With more losses, a source is held.
     losses: int = 0

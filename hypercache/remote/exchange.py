@@ -122,11 +122,14 @@ class Exchanger:
         return summary, reports
 
     async def _keep_polling(self, name: str, pair_id: int) -> None:
-        """Gather the progress, and end a planned promotion whose node has gone. Neither needs the other cluster."""
-        cluster, token, stopped_at = self._cluster, 0, 0.0
+        """Gather the progress and the addresses, and end a planned promotion whose node has gone. That needs no other cluster."""
+        cluster, token, stopped_at, version = self._cluster, 0, 0.0, 0
         while (remote := cluster.state().remotes.get(name)) is not None and remote.pair_id == pair_id:
             if remote.role is Role.SOURCE:
                 self._addresses = addresses_in((await self.gather(remote))[1])
+            elif not self._addresses or version != cluster.state().version:
+                version = cluster.state().version
+                self._addresses = addresses_in(await cluster.poll(Poll(name)))
             if remote.stop_token != token:
                 token, stopped_at = remote.stop_token, cluster.clock.seconds()
             elif token and cluster.clock.seconds() > stopped_at + limits.REMOTE_PROMOTE_SECONDS:
@@ -166,15 +169,15 @@ class Exchanger:
     async def exchange(self, remote: Remote, connection: Connection) -> Definitions | None:
         """Run one exchange. Return the definitions that the standby has now, if this is its source. Raises RemoteError."""
         remote = replace(remote, checkpoint=self._cluster.remote(remote.name).checkpoint)
-        request, definitions = Exchange(standing_of(remote)), None
+        request, definitions = Exchange(standing_of(remote), self._addresses), None
         if remote.role is Role.SOURCE:
-            request = replace(request, addresses=self._addresses, summary=self._member.latest(remote))
+            request = replace(request, summary=self._member.latest(remote))
             if self._cluster.is_current and not hold_reason(self._cluster.state(), remote):
                 definitions, digest = self._definitions(remote)
                 request = replace(request, digest=digest)
-        reply: Exchanged = await connection.ask(remote.addresses, request, limits.REMOTE_DIAL_SECONDS)
+        reply: Exchanged = await connection.ask(remote, request, limits.REMOTE_DIAL_SECONDS)
         if reply.lacks_definitions:
-            reply = await connection.ask(remote.addresses, replace(request, definitions=definitions), limits.REMOTE_SILENCE_SECONDS)
+            reply = await connection.ask(remote, replace(request, definitions=definitions), limits.REMOTE_SILENCE_SECONDS)
         await self.meet(reply.standing)
         if (reply.standing.role, reply.standing.epoch) == (remote.role, remote.epoch):
             advice = "run PROMOTE with FORCE at one" if remote.role is Role.STANDBY else "remove the remote"
@@ -215,8 +218,8 @@ class Exchanger:
             if request.summary is not None and request.summary.state == HELD:
                 cluster.spread(Poll(remote.name, Summary(remote.epoch, HELD, request.summary.reason)))
             return Exchanged(standing_of(remote))
-        if request.addresses and remote.learns_addresses:
-            await cluster.update(peer.name, lambda each: replace(require_pair(each, peer.pair_id), addresses=request.addresses))
+        if request.addresses:
+            await cluster.update(peer.name, lambda each: replace(require_pair(each, peer.pair_id), advertised=request.addresses))
         if not is_from_source or remote.is_diverged:
             return Exchanged(standing_of(remote))
         await cluster.update(peer.name, partial(_with_checkpoint, remote, peer.checkpoint))

@@ -68,7 +68,7 @@ class Pairing:
         known = self._cluster.remote(wanted.name)
         if wanted.stores and wanted.stores != known.stores:
             raise RemoteError(f"remote '{known.name}' exists with other stores; only its addresses can be changed")
-        changed = {"addresses": wanted.addresses, "learns_addresses": False}
+        changed: dict[str, tuple[str, ...]] = {"addresses": wanted.addresses, "advertised": ()}
         await self._ask(replace(known, **changed), Exchange(standing_of(known)), REMOTE_DIAL_SECONDS)
         await self._cluster.update(known.name, lambda each: replace(require_pair(each, known.pair_id), **changed))
 
@@ -94,7 +94,7 @@ class Pairing:
         cluster, peer = self._cluster, request.standing
         await cluster.read()
         named = tuple(each.name for each in request.definitions.stores)
-        remote = Remote(peer.name, peer.pair_id, Role.STANDBY, request.addresses, request.stores, learns_addresses=True)
+        remote = Remote(peer.name, peer.pair_id, Role.STANDBY, (), request.stores, request.addresses)
         state, previous = cluster.state(), cluster.state().remotes.get(peer.name)
         self._check_standby(request, previous)
         stores = covered_stores(state, remote, request.databases) + list(named)
@@ -194,7 +194,7 @@ class Pairing:
     async def _ask(self, remote: Remote, request: object, seconds: float) -> None:
         connection = self._connect()
         try:
-            await connection.ask(remote.addresses, request, seconds)
+            await connection.ask(remote, request, seconds)
         finally:
             connection.close()
 

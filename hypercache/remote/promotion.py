@@ -64,14 +64,14 @@ class Promotions:
         connection, deadline = self._connect(), cluster.clock.seconds() + REMOTE_PROMOTE_SECONDS
         try:
             try:
-                opening = ensureDeferred(connection.open(remote.addresses))
+                opening = ensureDeferred(connection.open(remote))
                 await within(REMOTE_PROMOTE_SECONDS, cluster.clock, opening, "timed out")
             except RemoteError as error:
                 raise RemoteError(f"the source is out of reach ({error}); {_UNCHANGED}. If it is lost, use FORCE") from None
             seconds = deadline - cluster.clock.seconds()
             request = StepDown(standing_of(remote), cluster.state().data_losses, seconds, cluster.now_ms())
             try:
-                reply: Exchanged = await connection.ask(remote.addresses, request, seconds + REMOTE_DIAL_SECONDS)
+                reply: Exchanged = await connection.ask(remote, request, seconds + REMOTE_DIAL_SECONDS)
             except RemoteError as error:
                 unknown = f"the source has not confirmed the promotion ({error}); HYPERCACHE.REMOTE STATUS shows the result"
                 raise error if str(error).endswith(_UNCHANGED) else RemoteError(unknown) from None

@@ -201,3 +201,24 @@ def test_restart_of_the_only_copy_at_the_standby_makes_the_slots_sync_again() ->
     source.wait(lambda: status(source)["default"]["syncing-slots"])
     catch_up(source)
     assert standby.is_filled(1001)
+
+
+@pytest.mark.slow
+def test_replication_outlasts_the_only_standby_node_that_add_has_named() -> None:
+    source, standby = regions(1, 3)
+    assert remote(source, "ADD", "dr", standby.addresses[0]) == b"OK"
+    source.wait(lambda: len(source.state.remotes["dr"].advertised) == 3)
+    standby.kill(standby.first)
+    ask(source, "SET", "key", "1")
+    catch_up(source)
+    assert ask(standby, "GET", "key") == b"1"
+
+
+def test_advertised_address_that_leads_to_the_own_cluster_is_not_used() -> None:
+    source, standby = pair()
+    standby.kill(standby.first)
+    record = source.state.remotes["dr"]
+    source.world.log.append(ChangeRemote("dr", record, replace(record, advertised=tuple(source.addresses))))
+    source.wait(lambda: "it leads to this cluster" in status(source)["default"]["reason"], step=0.1)
+    standby.start(standby.first)
+    catch_up(source)

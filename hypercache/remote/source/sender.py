@@ -219,7 +219,7 @@ class Sender:
 
     async def _run_session(self) -> None:
         self._session, self._number = next(self._sessions), 0
-        channel = await self._connection.open(self.remote.addresses)
+        channel = await self._connection.open(self.remote)
         unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint)
         try:
             receipt = await within(limits.REMOTE_DIAL_SECONDS, self._clock, channel.request(msgspec.msgpack.encode(unit)), _SILENT)

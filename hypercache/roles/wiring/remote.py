@@ -116,6 +116,7 @@ class RemoteWiring:
         settings, self._clock = env.settings, env.reactor
         self.port = RemotePort(env, lambda link, request: self.service.serve(link, request)) if has_remote_port(settings) else None
         self._first = env.identity.node_id
+        self._is_member = lambda node_id: node_id in sharding.control_machine.state.members
         replication, replicas = sharding.replication, settings.replication.replicas
         cluster = LocalCluster(
             Placement(sharding.keyspace, sharding.ring, replication, sharding.quorum, replicas, env.reactor),
@@ -133,7 +134,7 @@ class RemoteWiring:
             server,
             self._receiver,
             settings.replication,
-            connect=None if self.port is None else lambda: Connection(self._dial, env.reactor, self._first, pace),
+            connect=None if self.port is None else lambda: Connection(self._dial, self._is_member, env.reactor, self._first, pace),
             address=str if self.port is None else self.port.address,
             boot=env.identity.boot,
             recovered=consensus.recovered,
@@ -155,7 +156,7 @@ class RemoteWiring:
 
     def _connect(self) -> Connection:
         self._first += 1
-        return Connection(self._dial, self._clock, self._first)
+        return Connection(self._dial, self._is_member, self._clock, self._first)
 
     async def _dial(self, address: str) -> PeerLink:
         if self.port is None:
