@@ -122,3 +122,17 @@ def test_clusters_agree_on_keys_that_have_expired_while_one_clock_was_ahead(side
     clusters[side].step_clocks(-900.0)
     catch_up(source)
     assert ask(standby, "GET", "key") == ask(source, "GET", "key") == (None, b"v")[side]
+
+
+def test_unsent_write_that_is_later_than_a_flush_of_the_new_source_is_discarded() -> None:
+    old, new = pair()
+    old.link.is_down = True
+    forced_time(new)
+    ask(new, "FLUSHALL")
+    old.run(1.0)
+    ask(old, "SET", "unsent", "1")
+    old.link.heal()
+    wait_for(old, "held")
+    assert remote(old, "RESUME", "dr") == b"OK"
+    catch_up(new)
+    assert ask(old, "GET", "unsent") is None

@@ -44,6 +44,7 @@ _CHECK_SECONDS: Final = 2.0
 _FENCE_CHECK_SECONDS: Final = 0.02
 """A primary that must confirm its view checks this often whether it has."""
 
+_UNSERVED: Final = "slots of the standby are being handed over or flushed"
 _OUT_OF_MEMORY: Final = "the standby is out of memory; raise its memory.maxmemory, or add nodes to it"
 
 
@@ -121,10 +122,13 @@ class Receiver:
         changes = [(section, list(_changes_of(section))) for section in unit.sections]
         self._require(check_unit(self._applier, [each for _, some in changes for each in some], unit.cut_ms, now_ms))
         findings = [self._apply_section(section, some, unit) for section, some in changes]
-        self._positions[unit.node_id] = unit.session, unit.number
         if unit.is_partial:
             self.partial_ms = max(self.partial_ms, unit.cut_ms)
         self._replication.changes.dispatch_if_changed()
+        if any(map(self._has_hidden_records, unit.sections)):
+            # The part has brought that flush itself. Its changes are sent again with the query, which does no harm.
+            raise RemoteError(_UNSERVED)
+        self._positions[unit.node_id] = unit.session, unit.number
         stores = [keyspace.stores[each.store] for each in unit.sections if each.store in keyspace.stores]
         return self._when_replicated(stores).addCallback(lambda _: Receipt(findings=findings))
 
@@ -146,9 +150,13 @@ class Receiver:
             store = cluster.keyspace.stores.get(each.store)
             if store is not None and self._applier.is_skewed(milliseconds_of(store.stamp), cluster.now_ms()):
                 raise RemoteError("the clock of a standby node has stepped back, and it has yet to correct its stamps")
-            is_settling = each.query is not None and store is not None and store.settles
-            if is_settling or self._is_unserved(each):
-                raise RemoteError("slots of the standby are being handed over or flushed")
+            if self._has_hidden_records(each) or self._is_unserved(each):
+                raise RemoteError(_UNSERVED)
+
+    def _has_hidden_records(self, section: Section) -> bool:
+        """Return True if a section has a query that would miss the records which have survived a lazy flush."""
+        store = self._cluster.keyspace.stores.get(section.store)
+        return section.query is not None and store is not None and store.settles
 
     def _require(self, response: object) -> None:
         if response is apply.FULL:
