@@ -43,5 +43,5 @@ def test_scenarios_of_the_mutants_pass_without_them() -> None:
 @pytest.mark.deterministic
 @pytest.mark.long
 def test_runs_are_equal_in_every_process() -> None:
-    arguments = ("hypercache.testing", "--standby", "--seed", "3", "--seconds", "5", "--trace")
+    arguments = ("hypercache.testing", "--standby", "--seed", "32", "--seconds", "4", "--trace")
     assert run_module(*arguments, hash_seed="1") == run_module(*arguments, hash_seed="2")

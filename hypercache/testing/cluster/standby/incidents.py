@@ -22,6 +22,9 @@ _TAGGED_KEYS: Final = tuple(f"{{{key}}}" for key in _KEYS[:20])
 _VALUE: Final = b"v" * 4000
 _SKEW_SECONDS: Final = 70.0
 _LATE_SECONDS: Final = 7.0
+_COLLECTION_SECONDS: Final = 2 * TOMBSTONE_SETTLE_SECONDS + 4 * _SKEW_SECONDS
+"""A cluster whose clocks have stepped back keeps its tombstones for that much longer."""
+
 _LIBRARY: Final = (
     "#!lua name=lib\nredis.register_function{function_name='get', callback=function() return %d end, flags={'no-writes'}}"
 )
@@ -51,7 +54,7 @@ def long_outage(stage: Stage) -> None:
     stage.set_load(running=False)
     stage.run(TOMBSTONE_SETTLE_SECONDS)
     stores = [node.keyspace.stores["default"] for node in running_nodes(stage.source)]
-    stage.wait(lambda: "tombstones remain" if any(each.tombstones for each in stores) else "", 2 * TOMBSTONE_SETTLE_SECONDS)
+    stage.wait(lambda: "tombstones remain" if any(each.tombstones for each in stores) else "", _COLLECTION_SECONDS)
     _restart_all(stage, stage.source, durable=True)
     stage.set_load(running=True)
     _recover(stage)

@@ -121,6 +121,21 @@ def forced_in_partition(stage: Stage) -> None:
     _force(stage)
 
 
+def forced_with_flush(stage: Stage) -> None:
+    """One cluster is flushed while both are writable. The former source gets earlier records again, and loses later ones."""
+    flushed = stage.random.choice(stage.worlds)
+    stage.cut_link()
+    stage.run_for(0.0, 1.0)
+
+    def diverge() -> None:
+        stage.require(flushed, "FLUSHALL")
+        stage.run(0.1)
+        for world in stage.worlds:
+            stage.require(world, "SET", f"after the flush:{world.cluster_id}", 1)
+
+    _force(stage, diverge)
+
+
 def forced_with_late_node(stage: Stage) -> None:
     """The standby lacks the latest changes of one source node only."""
     stage.recover()
@@ -148,7 +163,7 @@ def forced_after_standby_restart(stage: Stage) -> None:
     _force(stage)
 
 
-def _force(stage: Stage) -> None:
+def _force(stage: Stage, while_split: Callable[[], None] = lambda: None) -> None:
     old, new, ledger = stage.source, stage.standby, stage.ledger
     stage.await_settled(new)
     _allow_writes(stage, new)
@@ -161,6 +176,7 @@ def _force(stage: Stage) -> None:
     stage.await_writable(new, is_writable=True, seconds=0.0)
     if ledger is not None:
         ledger.forced(new, result["complete-ms"])
+    while_split()
     stage.run_for(0.0, 2.0)
     _return_of_former_source(stage)
 

@@ -136,8 +136,11 @@ def failures(rng: random.Random) -> StandbyScenario:
 
 
 def losses(rng: random.Random) -> StandbyScenario:
-    """All nodes of a cluster restart, with or without their data."""
+    """All nodes of a cluster restart, with or without their data. Promotions and flushes may come in between."""
     kinds = (incidents.empty_source, incidents.source_restart, incidents.standby_restart)
+    if rng.random() < 0.5:
+        steps = rng.choices((*kinds, *_FORCED, promotions.planned_promotion, promotions.forced_with_flush), k=5)
+        return StandbyScenario(sizes=rng.choice(_SMALL_SIZES), ahead=rng.choice((-10.0, 10.0)), mixed=True, incidents=tuple(steps))
     return StandbyScenario(sizes=rng.choice(_SIZES + _SMALL_SIZES), mixed=True, incidents=tuple(rng.sample(kinds, 3)))
 
 
