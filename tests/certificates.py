@@ -80,6 +80,10 @@ class TestAuthority:
         """Return a client's certificate, which names no node."""
         return self.write(f"{self._name}-{name}", self._authority.issue_client(name, time.time()))
 
+    def remote(self, name: str) -> Files:
+        """Return a certificate for a remote port."""
+        return self.write(f"{self._name}-{name}", self._authority.issue_remote(name, time.time()))
+
     def write(self, name: str, issued: Issued) -> Files:
         """Write a certificate and its key."""
         files = Files(self._directory / f"{name}.pem", self._directory / f"{name}.key", self.ca)

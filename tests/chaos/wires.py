@@ -41,6 +41,7 @@ class Weather(msgspec.Struct, frozen=True):
         stall_share: the fraction of reads delayed by ``stall``, as by a retransmission.
         stall: that extra delay in seconds.
         break_share: the fraction of reads that break the connection.
+        rate: the bytes per second of each connection; 0 for no limit.
     """
 
     blocked: bool = False
@@ -49,6 +50,7 @@ class Weather(msgspec.Struct, frozen=True):
     stall_share: float = 0.0
     stall: float = 0.2
     break_share: float = 0.0
+    rate: int = 0
 
 
 FAIR: Final = Weather()
@@ -227,7 +229,7 @@ class Lane:
         due = self._loop.time() + weather.delay + weather.jitter * rng.random()
         if weather.stall_share and rng.random() < weather.stall_share:
             due += weather.stall
-        self._latest = max(due, self._latest)
+        self._latest = max(due, self._latest + (len(data) / weather.rate if weather.rate else 0))
         self._queue.append((self._latest, data))
         self.held += len(data)
         if self.held > HELD_MAX_BYTES and self.reader is not None:

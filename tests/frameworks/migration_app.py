@@ -17,7 +17,7 @@ from celery import Celery
 from kombu.exceptions import OperationalError
 
 NAME = os.environ["NAME"]
-PAUSE_SECONDS = 0.04
+PAUSE_SECONDS = float(os.environ.get("PAUSE_SECONDS", "0.04"))
 
 app = Celery("migration_app", broker=os.environ["BROKER"])
 app.conf.task_acks_late = True

@@ -1,0 +1,1 @@
+"""Trials of two real clusters, one of which is the standby of the other."""
