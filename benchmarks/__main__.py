@@ -34,6 +34,7 @@ NAMES = (
     "storage",
     "transfer",
     "external_replicas",
+    "standby",
     "import_without_psync",
     "tags",
     "search",
@@ -59,7 +60,7 @@ _MODULES = {"json": "json_documents"}
     "--rounds",
     type=click.IntRange(1),
     help="Rounds per median.  "
-    "[default: 5; commands, deployments, external_replicas, restart, safe_writes, transfer, workers 3; eviction 15; "
+    "[default: 5; commands, deployments, external_replicas, restart, safe_writes, standby, transfer, workers 3; eviction 15; "
     "fragmentation, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
@@ -116,6 +117,7 @@ def main(
         "peers": selection,
         "restart": {"only": selection["only"]},
         "safe_writes": {"only": selection["only"], "seconds": seconds},
+        "standby": {"only": selection["only"]},
         "transfer": {"only": selection["only"], "scale": scale},
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.
