@@ -2,6 +2,7 @@
 
 import pytest
 
+from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster_state.losses import lineage_of
 from tests.harness.simulated import SimulatedCluster
 
@@ -82,3 +83,16 @@ def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(repli
     cluster.kill(3)
     cluster.wait(lambda: len(cluster.state.ring) == 2)
     assert cluster.state.data_losses == losses
+
+
+@pytest.mark.parametrize("shares_slots", [False, True])
+def test_missing_links_count_only_to_members_that_share_a_slot(shares_slots, monkeypatch):
+    cluster = SimulatedCluster(6, "replication.replicas=2", "cluster.vnodes=1", vnodes=1)
+    neighbors = {node for order in cluster.world.table().orders if 6 in order for node in order}
+    hidden = neighbors if shares_slots else set(cluster.running()) - neighbors
+    links = ControlPlane._linked_members
+    monkeypatch.setattr(ControlPlane, "_linked_members", lambda own: [each for each in links(own) if each.node_id not in hidden])
+    cluster.kill(6)
+    cluster.start(6)
+    cluster.wait(lambda: cluster.state.members[6].synced_boot == 2)
+    assert (len(hidden), settled_losses(cluster)) == (3, shares_slots)

@@ -138,6 +138,7 @@ class Trial(SimulatedCluster):
             found = {number: stores[number].get(key) for number in lists[slot_of(key)]}
             assert set(found.values()) == {value}, f"{key} should be {value}: {found}"
         assert self.ask(1, "MGET", *expected) == list(expected.values())
+        assert not self.state.data_losses
 
 
 def main(size: int) -> None:

@@ -32,7 +32,7 @@ from hypercache.serving.reasons import CUT_OFF
 from hypercache.store import store_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
@@ -253,3 +253,9 @@ class ShardingWiring(DataPlane):
     def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""
         return self.ring.slot_counts()
+
+    def neighbors_among(self, nodes: Iterable[int]) -> tuple[int, ...]:
+        """Return those of some nodes that are in a replica list with this one."""
+        own = self.ring.own_id
+        neighbors = {node for order in self.ring.committed.table.orders if own in order for node in order}
+        return tuple(each for each in nodes if each in neighbors)
