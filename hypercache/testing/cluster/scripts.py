@@ -149,6 +149,8 @@ def amnesia(director: Director) -> None:
     director.send(a, "incr")
     director.crash(a)
     director.crash(b, durable=False)
+    # A damaged disk may keep some records.
+    director.world.hosts[b].disk.images = {}
     director.world.hosts[b].applied = director.world.founded
     director.restart(b)
     director.read_at_primary(b)
