@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from hypercache.limits import LEASE_SECONDS
 
 if TYPE_CHECKING:
@@ -150,7 +152,8 @@ def amnesia(director: Director) -> None:
     director.crash(a)
     director.crash(b, durable=False)
     # A damaged disk may keep some records.
-    director.world.hosts[b].disk.images = {}
+    disk = director.world.hosts[b].disk
+    disk.images = {name: replace(image, records={}) for name, image in disk.images.items()}
     director.world.hosts[b].applied = director.world.founded
     director.restart(b)
     director.read_at_primary(b)
