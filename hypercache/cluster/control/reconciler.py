@@ -325,7 +325,8 @@ class Reconciler:
         return self._data.failover_report() or self._unsaved_report(state, known) if known.may_be_primary else None
 
     def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:
-        data, running = self._data, [(each.node_id, each.boot) for each in (known, *self._linked_members())]
+        data = self._data
+        running = [(known.node_id, known.boot), *((each.node_id, each.boot) for each in self._linked_members())]
         # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
         unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
         return MemberLevel(known.node_id, known.boot, has_log=data.has_log(), data_since=data.data_since(), unconfirmed=unconfirmed)
