@@ -767,6 +767,8 @@ PLAN_REPORT_SECONDS: Final = 3.0
 FORMER_RINGS_MAX_COUNT: Final = 8
 # After a ring change or a sync, a node waits this long to report that it has no former slots. It exceeds PLAN_REPORT_SECONDS.
 FORMER_SLOTS_SECONDS: Final = 5.0
+# How long a non-member's changes to other nodes' slots wait for ReportAnySlot. It outlasts an election.
+NON_MEMBER_WAIT_SECONDS: Final = 5.0
 # How long a command waits for a store to become sharded or unsharded. The switch itself continues.
 SHARDING_SWITCH_SECONDS: Final = 60.0
 # How long a node tries to record a store's use, and then how long it does not try. Commands meanwhile run on the sharded store.

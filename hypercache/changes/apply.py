@@ -136,7 +136,6 @@ class Applier:
         replay: ``replay(key, value, commands)`` runs a delta on a value and returns the result, or None if it cannot run here. If
             unset, peers must send full values.
         skewed: number of stamps that were too far in the future.
-        has_non_member_changes: whether a non-member has sent a change. Its keys may be in slots that this node does not hold.
         refuses_quorum: if True, changes to quorum stores are refused. Their primaries replicate with messages that carry the view.
     """
 
@@ -151,7 +150,6 @@ class Applier:
         self.keyspace = keyspace
         self._skew_max_ms = skew_max_ms
         self.skewed = 0
-        self.has_non_member_changes = False
         self.replay = replay
         self.refuses_quorum = refuses_quorum
 
@@ -179,8 +177,6 @@ class Applier:
             return NO_STORE
         if (self.refuses_quorum and store.level == QUORUM) or (store.write_refusal and not member):
             return NOT_A_MEMBER
-        if not member:
-            self.has_non_member_changes = True
         limited = (keyspace.maxmemory or store.maxmemory) and not reserved
         grows = limited and (message.operation in SETS or (message.operation == _APPLY and member and message.key))
         if grows and not (keyspace.evict_for_replica if member else keyspace.make_room)(store):
@@ -239,8 +235,7 @@ class Applier:
         return store, now_ms + self._skew_max_ms, has_room
 
     def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:
-        """Return the store if it accepts writes and has no memory limit to check, otherwise None. It is for a non-member."""
-        self.has_non_member_changes = True
+        """Return the store if it accepts writes and has no memory limit to check, otherwise None."""
         store = self._open(name, now_ms)
         return None if isinstance(store, ReplicateResponse) or self.keyspace.maxmemory or store.maxmemory else store
 

@@ -292,7 +292,7 @@ class ForgetRings(_Command, frozen=True):
 
 
 class ReportAnySlot(_Command, frozen=True):
-    """Record that a member may have keys of any slot, because it applies the changes of a non-member."""
+    """Record that a member may get keys of any slot until it restarts, because it applies the changes of a non-member."""
 
     node_id: int
 

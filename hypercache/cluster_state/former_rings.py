@@ -5,6 +5,7 @@ slots must keep their tombstones. A former ring is forgotten when all its member
 until then, one that has not seen the change may still send them to the others.
 
 After an event that can put data elsewhere, the members that it concerns count as having any slot, until they have reported too.
+A member that applies the changes of non-members counts so until it restarts.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ def track(before: ControlState, after: ControlState, command: Command) -> Contro
     """Return the state after a command, with a record of the placement that the command has ended."""
     if after is before or after.feature_level < FORMER_RINGS_LEVEL or not before.cluster_id:
         return after
+    after = _without_ended_takers(before, after)
     if nodes := _exposed_by(before, after, command):
         return _with_any_slot(after, nodes, after.version)
     if before.plan is None or after.plan is not None:
@@ -55,14 +57,17 @@ def forget(state: ControlState, command: ForgetRings) -> Effect:
 
 
 def report_any_slot(state: ControlState, command: ReportAnySlot) -> Effect:
-    """Record that a member may have any slot."""
-    is_known = may_have_any_slot(state, command.node_id)
-    return Effect(state if is_known else _with_any_slot(state, (command.node_id,), state.version + 1))
+    """Record that a member's current boot applies the changes of non-members."""
+    takers = state.any_slot_takers
+    if state.feature_level < FORMER_RINGS_LEVEL or command.node_id in takers or command.node_id not in state.members:
+        return Effect(state)
+    return Effect(replace(state, any_slot_takers=tuple(sorted((*takers, command.node_id)))))
 
 
-def may_have_any_slot(state: ControlState, node_id: int) -> bool:
-    """Return True if the feature level or a record says that a member may have any slot."""
-    return state.feature_level < FORMER_RINGS_LEVEL or node_id in _any_slot_members(state)
+def may_take_any_slot(state: ControlState, node_id: int) -> bool:
+    """Return True if all tombstones would be kept for a node that failed now. One that is no member counts when it joins."""
+    is_tracked = state.feature_level >= FORMER_RINGS_LEVEL and node_id in state.members and not has_base_peers(state)
+    return not is_tracked or node_id in state.any_slot_takers
 
 
 def has_base_peers(state: ControlState) -> bool:
@@ -90,6 +95,17 @@ def _members_of(state: ControlState, former: FormerRing) -> Iterable[Member]:
     """Yield the nodes of a ring that are still cache members. The data of a removed node never returns."""
     found = (state.members.get(each.node_id) for each in former.ring)
     return (each for each in found if each is not None and each.may_vote)
+
+
+def _without_ended_takers(before: ControlState, after: ControlState) -> ControlState:
+    """Return the state without the takers that have restarted or were removed. Those that remain members still have the keys."""
+    members = after.members
+    ended = {each for each in before.any_slot_takers if each not in members or members[each].boot != before.members[each].boot}
+    if not ended:
+        return after
+    takers = tuple(each for each in after.any_slot_takers if each not in ended)
+    after = replace(after, any_slot_takers=takers)
+    return _with_any_slot(after, ended, after.version) if ended & members.keys() else after
 
 
 def _exposed_by(before: ControlState, after: ControlState, command: Command) -> list[int]:

@@ -321,6 +321,7 @@ class ControlState(msgspec.Struct, frozen=True):
     absences: Mapping[int, Absence] = {}  # by id
     remotes: Mapping[str, Remote] = {}  # by name
     former_rings: tuple[FormerRing, ...] = ()  # oldest first; none below feature level 5
+    any_slot_takers: tuple[int, ...] = ()  # the members whose current boots apply the changes of non-members, sorted
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -399,6 +400,7 @@ class _Stored(msgspec.Struct, frozen=True):
     absences: tuple[Absence, ...] = ()
     remotes: tuple[Remote, ...] = ()
     former_rings: tuple[FormerRing, ...] = ()
+    any_slot_takers: tuple[int, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -433,6 +435,7 @@ def encode_state(state: ControlState) -> bytes:
             absences=tuple(state.absences[node_id] for node_id in sorted(state.absences)),
             remotes=tuple(state.remotes[name] for name in sorted(state.remotes)),
             former_rings=state.former_rings,
+            any_slot_takers=state.any_slot_takers,
         )
     )
 
@@ -472,4 +475,5 @@ def decode_state(data: bytes) -> ControlState:
         absences={each.node_id: each for each in stored.absences},
         remotes={each.name: each for each in stored.remotes},
         former_rings=stored.former_rings,
+        any_slot_takers=stored.any_slot_takers,
     )

@@ -13,6 +13,7 @@ from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batch
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.replication.stream.inbound import InboundStreams
+from hypercache.replication.stream.non_members import NonMemberGate
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -52,6 +53,7 @@ class Replication:
         replicator: sends them to the members.
         anti_entropy: syncs this node with members.
         inbound: the units received from them.
+        non_members: delays the changes of non-members.
         failover: agrees with the other replicas on the last changes of a member that has failed.
         recorded_failovers: keeps the result in the cluster state.
         stale_writes: discards that member's other changes.
@@ -104,6 +106,7 @@ class Replication:
             self.replicator.met.subscribe(full_mesh.met)
         self.inbound = InboundStreams()
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
+        self.non_members = NonMemberGate(self.replicator.ring, state, self.changes.dispatch_if_changed, clock=clock, wall=wall)
         # It must see each ring change before the handovers do.
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
         self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
@@ -139,8 +142,9 @@ class Replication:
 
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers for replication messages from peers."""
+        acks = BatchedAcks(self._clock)
         return [
-            ReplicateHandler(applier, self.anti_entropy.arrived, BatchedAcks(self._clock), self.inbound, self.stale_writes),
+            ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, self.stale_writes, self.non_members),
             OneWayHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(
                 self.anti_entropy,
@@ -200,6 +204,7 @@ class Replication:
 
     def stop(self) -> None:
         """Stop all synchronization."""
+        self.non_members.stop()
         self.repair.stop()
         self.groups.stop()
         self.anti_entropy.slices.stop()

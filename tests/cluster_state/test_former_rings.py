@@ -106,11 +106,22 @@ def test_the_return_of_a_member_concerns_those_to_which_it_may_send_by_a_forgott
     assert rings.holds_back_everywhere(4)
 
 
-def test_a_report_of_any_slot_outlasts_the_forgetting_that_was_proposed_before_it() -> None:
+def test_a_report_of_any_slot_outlasts_the_forgetting_of_all_rings() -> None:
     rings = Rings()
-    rings.run(node(5))
-    rings.run(ReportAnySlot(2), next_forgetting(rings.state, {5}))
-    assert rings.with_any_slot() == [2, 5]
+    rings.run(node(2, boot=2), ReportAnySlot(2))
+    rings.forget()
+    assert not rings.holds_back_everywhere(3)
+    assert rings.holds_back_everywhere(2)
+
+
+def test_a_report_of_any_slot_ends_with_the_boot_but_its_keys_count_until_they_are_dropped() -> None:
+    rings = Rings()
+    rings.run(ReportAnySlot(2), ReportAnySlot(3), ReportAnySlot(4), RemoveMember(4))
+    assert rings.state.any_slot_takers == (2, 3)
+    assert not rings.state.former_rings
+    rings.run(node(2, boot=2))
+    assert rings.state.any_slot_takers == (3,)
+    assert 2 in rings.with_any_slot()
 
 
 def test_shorter_replica_lists_concern_all_members() -> None:
@@ -131,7 +142,7 @@ def test_nothing_is_recorded_below_level_5_and_its_raise_concerns_all_members() 
     rings = Rings(level=4)
     rings.plan((1, 2, 4))
     rings.run(node(2, boot=2), ReportAnySlot(2))
-    assert not rings.state.former_rings
+    assert not (rings.state.former_rings or rings.state.any_slot_takers)
     assert rings.holds_back_everywhere(3)
     rings.run(RaiseFeatureLevel(5, tuple((each.node_id, each.boot, 0) for each in rings.state.members.values())))
     assert rings.with_any_slot() == [1, 2, 3, 4]

@@ -121,6 +121,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         absences={3: Absence(3, 1, in_outage=True)},
         remotes={"west": Remote("west", 9, Role.SOURCE, ("10.1.0.1:7380",))},
         former_rings=(FormerRing(5, state.ring, Layout(("db1",)), 3),),
+        any_slot_takers=(2,),
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

@@ -37,7 +37,7 @@ from hypercache.cluster_state.commands import (
     proposal,
 )
 from hypercache.cluster_state.feature_level import loses_features
-from hypercache.cluster_state.former_rings import may_have_any_slot
+from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_supported
@@ -309,7 +309,7 @@ class Reconciler:
             return SetDefaultSharding(own.node_id, self._sharding)
         if known.plugins != self._plugins and state.feature_level >= FIRST_COMMITTED_LEVEL:
             return ReportPlugins(own.node_id, self._plugins)
-        if self._data.takes_any_slot() and not may_have_any_slot(state, own.node_id):
+        if self._data.takes_any_slot() and state.feature_level >= FORMER_RINGS_LEVEL and own.node_id not in state.any_slot_takers:
             return ReportAnySlot(own.node_id)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from zope.interface import implementer
@@ -21,12 +22,17 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecor
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from twisted.internet.defer import Deferred
+
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.batched_acks import BatchedAcks
     from hypercache.replication.stream.inbound import InboundStream, InboundStreams
+    from hypercache.replication.stream.non_members import NonMemberGate
     from hypercache.store.replica import Replay
     from hypercache.wire import Extension
+
+    _Response = ReplicateResponse | Deferred[ReplicateResponse]
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
@@ -52,6 +58,7 @@ class ReplicateHandler(ReplicationFastPath):
         joint: batches acks; None to answer each request individually.
         inbound: the state of the members' units; None if this node takes no units.
         gate: decides which changes of failed members are accepted; None to accept all.
+        non_members: delays the changes of non-members; None to apply all at once.
     """
 
     message_type = ReplicateData.TYPE
@@ -64,6 +71,7 @@ class ReplicateHandler(ReplicationFastPath):
         joint: BatchedAcks | None = None,
         inbound: InboundStreams | None = None,
         gate: FailoverFilter | None = None,
+        non_members: NonMemberGate | None = None,
     ) -> None:
         # A storage node passes a different applier, and has no stores for the compiled core to write to.
         self._applier = applier if isinstance(applier, Applier) else None
@@ -73,6 +81,7 @@ class ReplicateHandler(ReplicationFastPath):
         self._acks = joint
         self._inbound = inbound
         self._gate = gate
+        self._non_members = non_members
 
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
@@ -92,8 +101,10 @@ class ReplicateHandler(ReplicationFastPath):
 
     def store_of_non_member(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
         """Return the compiled core's target for a non-member's SETs, like `Applier.open_unbounded`; None to use `handle`."""
+        if link.member or self._applier is None or not (self._non_members is None or self._non_members.admits_all()):
+            return None
         try:
-            return None if link.member or self._applier is None else self._applier.open_unbounded(str(name, "utf-8"), now_ms)
+            return self._applier.open_unbounded(str(name, "utf-8"), now_ms)
         except UnicodeDecodeError:
             return None
 
@@ -122,7 +133,7 @@ class ReplicateHandler(ReplicationFastPath):
         stream.torn = response is not DONE
         return response is DONE
 
-    def handle(self, context: PeerContext, message: ReplicateData) -> ReplicateResponse | None:
+    def handle(self, context: PeerContext, message: ReplicateData) -> _Response | None:
         """Apply the change and return the response, or None if a batched RecordsTaken will acknowledge it."""
         extension, link = context.extension, context.link
         is_part = bool(message.operation & PART)
@@ -161,14 +172,16 @@ class ReplicateHandler(ReplicationFastPath):
         link.outgoing.patient += 1
         return response
 
-    def _apply_single(self, context: PeerContext, message: ReplicateData, stream: InboundStream | None) -> ReplicateResponse:
+    def _apply_single(self, context: PeerContext, message: ReplicateData, stream: InboundStream | None) -> _Response:
         """Apply a change that is not in a unit."""
         extension, link = context.extension, context.link
         if stream is not None:
             if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp if extension else 0):
                 return RETRY_LATER
             stream.torn = True
-        return self._apply(message, extension, context.now_ms, member=link.member)
+        if link.member or self._non_members is None:
+            return self._apply(message, extension, context.now_ms, member=link.member)
+        return self._non_members.admit(message, context.now_ms, partial(self._apply, message, extension, member=False))
 
     def _commit(
         self, context: PeerContext, message: ReplicateData, extension: Extension, stream: InboundStream

@@ -50,7 +50,7 @@ class DeletionHorizon:
             by_member[node_id] = min(seen, by_member.get(node_id, seen))
         rings = [former for former in state.former_rings if any(each.node_id in by_member for each in former.ring)]
         self._tables = {each.version: self._tables.get(each.version, {}) for each in rings}
-        anywhere = (each.node_id for former in rings if not former.length for each in former.ring)
+        anywhere = [*state.any_slot_takers, *(each.node_id for former in rings if not former.length for each in former.ring)]
         return Horizon(Horizon(settled, by_member, ()).of(anywhere), by_member, tuple(each for each in rings if each.length))
 
     def tables_of(self, store: str, view: View, horizon: Horizon) -> tuple[SlotTable, ...]:

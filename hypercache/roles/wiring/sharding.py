@@ -139,6 +139,7 @@ class ShardingWiring(DataPlane):
         self.handover.caught_up.subscribe(control.report_progress)
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
+        self.replication.non_members.report_due.subscribe(control.report_fitness)
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
@@ -224,11 +225,12 @@ class ShardingWiring(DataPlane):
 
     def has_former_slots(self) -> bool:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
-        return self.takes_any_slot() or self.replication.repair.has_former_slots(self.unsaved_since())
+        is_unrecorded = self.takes_any_slot() and self._identity.node_id not in self._state().any_slot_takers
+        return is_unrecorded or self.replication.repair.has_former_slots(self.unsaved_since())
 
     def takes_any_slot(self) -> bool:
         """Return whether this boot may get keys of any slot, whatever the ring is."""
-        return self.applier.has_non_member_changes
+        return self.replication.non_members.has_changes
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""

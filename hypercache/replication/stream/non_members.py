@@ -1,0 +1,117 @@
+"""Delays a non-member's changes to slots that this node does not hold, until the cluster state records that it may have any slot.
+
+Otherwise the node could fail with such a key on its disk while the others collect the key's tombstone (consistency.md, rule 11).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+
+from hypercache.changes.apply import RETRY_LATER
+from hypercache.cluster_state.former_rings import may_take_any_slot
+from hypercache.limits import NON_MEMBER_WAIT_SECONDS
+from hypercache.listeners import Listeners
+from hypercache.slots import slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.replication.stream.replicator import Ring
+    from hypercache.wire.messages import ReplicateData, ReplicateResponse
+
+_CHECK_SECONDS: Final = 0.01
+
+
+class _Delayed(NamedTuple):
+    """A change that waits. ``apply`` takes the Unix time in milliseconds."""
+
+    apply: Callable[[int], ReplicateResponse]
+    response: Deferred[ReplicateResponse]
+
+
+class NonMemberGate:
+    """The links' limit on pending responses limits the changes that wait. ``dispatch`` logs and sends the applied changes.
+
+    Attributes:
+        has_changes: whether this boot has received a non-member's change while it did not hold all slots.
+        report_due: notified when that becomes true.
+    """
+
+    def __init__(
+        self,
+        ring: Ring,
+        state: Callable[[], ControlState],
+        dispatch: Callable[[], None],
+        *,
+        clock: IReactorTime,
+        wall: Callable[[], float],
+    ) -> None:
+        self.has_changes = False
+        self.report_due: Listeners[[]] = Listeners()
+        self._ring = ring
+        self._state = state
+        self._dispatch = dispatch
+        self._clock = clock
+        self._wall = wall
+        self._open_in: ControlState | None = None  # the last state in which no change had to wait
+        self._delayed: list[_Delayed] = []
+        self._delayed_keys: set[bytes] = set()  # a key's later changes must not overtake
+        self._timer: Any = None
+
+    def stop(self) -> None:
+        """Refuse the changes that wait."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._release(is_open=False)
+
+    def admits_all(self) -> bool:
+        """Note that a non-member has sent a change. Return True if no change has to wait."""
+        return not self._delayed and self._is_open()
+
+    def admit(
+        self, message: ReplicateData, now_ms: int, apply: Callable[[int], ReplicateResponse]
+    ) -> ReplicateResponse | Deferred[ReplicateResponse]:
+        """Call ``apply`` with the time, now or later, and return its response. That is RETRY_LATER if the record takes too long."""
+        if self.admits_all() or (message.key not in self._delayed_keys and self._holds(message)):
+            return apply(now_ms)
+        if self._timer is None:
+            self._timer = self._clock.callLater(_CHECK_SECONDS, self._check, self._clock.seconds() + NON_MEMBER_WAIT_SECONDS)
+        self._delayed.append(_Delayed(apply, Deferred()))
+        self._delayed_keys.add(message.key)
+        return self._delayed[-1].response
+
+    def _holds(self, message: ReplicateData) -> bool:
+        name = message.store or "default"
+        return self._ring.view.of(name).holds(slot_of(message.key), self._state().replicas_of(name))
+
+    def _is_open(self) -> bool:
+        state, own_id = self._state(), self._ring.view.own_id
+        if state is self._open_in:
+            return True
+        holds_all = state.in_ring(own_id) and len(state.ring) <= state.longest_list()
+        if not (holds_all or self.has_changes):
+            self.has_changes = True
+            self._clock.callLater(0, self.report_due)
+        if holds_all or may_take_any_slot(state, own_id):
+            self._open_in = state
+        return state is self._open_in
+
+    def _check(self, deadline: float) -> None:
+        is_open = self._is_open()
+        if is_open or self._clock.seconds() >= deadline:
+            self._release(is_open=is_open)
+        else:
+            self._timer = self._clock.callLater(_CHECK_SECONDS, self._check, deadline)
+
+    def _release(self, *, is_open: bool) -> None:
+        delayed, now_ms = self._delayed, int(self._wall() * 1000)
+        self._delayed, self._delayed_keys, self._timer = [], set(), None
+        responses = [each.apply(now_ms) if is_open else RETRY_LATER for each in delayed]
+        self._dispatch()
+        for each, response in zip(delayed, responses, strict=True):
+            each.response.callback(response)
