@@ -958,13 +958,15 @@ REMOTE_PIECES_PER_STEP_COUNT: Final = 4
 REMOTE_FORWARD_WINDOW_BYTES: Final = 2 * MIB
 # A backlog of up to this size, not counting its largest value, is one unit. A larger one is sent slot by slot.
 REMOTE_ATOMIC_BYTES: Final = 16 * MIB
-# One step of a copy or a comparison, and the pause after it.
-REMOTE_STEP_BYTES: Final = 512 * KIB
+# One step of a copy or a comparison, and the pause after it as a multiple of its duration.
+REMOTE_STEP_BYTES: Final = 128 * KIB
 REMOTE_STEP_DIGESTS_COUNT: Final = 512
-REMOTE_STEP_HASHED_COUNT: Final = 32_768
+REMOTE_STEP_HASHED_COUNT: Final = 8192
 REMOTE_STEP_SUMMARIES_COUNT: Final = 64
-REMOTE_STEP_LISTED_COUNT: Final = 2048
-REMOTE_STEP_PAUSE_SECONDS: Final = 0.002
+REMOTE_STEP_LISTED_COUNT: Final = 1024
+REMOTE_STEP_PAUSE_FACTOR: Final = 3
+REMOTE_STEP_PAUSE_MIN_SECONDS: Final = 0.002
+REMOTE_STEP_PAUSE_MAX_SECONDS: Final = 0.1
 REMOTE_REPAIR_SECONDS: Final = 600.0
 # An idle node sends an empty unit this often. Changes that have waited longer are a backlog.
 REMOTE_IDLE_SECONDS: Final = 0.25

@@ -96,12 +96,12 @@ class Connection:
             raise RemoteError("it leads to this cluster; set remote.advertise in the other one")
         return link
 
-    async def ask(self, remote: Remote, request: object, seconds: float) -> Any:
-        """Return the result of a request. Raises RemoteError."""
+    async def ask(self, remote: Remote, request: object, seconds: float, silent: str = "it does not respond") -> Any:
+        """Return the result of a request. Raises RemoteError; after a timeout with the reason ``silent``, and closes the link."""
         channel = await self.open(remote)
         began = self._clock.seconds()
         try:
-            return await within(seconds, self._clock, channel.request(msgspec.msgpack.encode(request)), "it does not respond")
+            return await within(seconds, self._clock, channel.request(msgspec.msgpack.encode(request)), silent)
         finally:
             if self._clock.seconds() >= began + seconds:
                 self.close()

@@ -118,7 +118,7 @@ class Exchanger:
         cluster = self._cluster
         reports = await cluster.poll(Poll(remote.name, self._member.latest(remote)))
         summary = join_reports(cluster.state(), remote, cluster.keyspace.databases, reports)
-        self._member.hear(remote, summary)
+        self._member.keep_summary(remote, summary)
         return summary, reports
 
     async def _keep_polling(self, name: str, pair_id: int) -> None:
@@ -230,7 +230,7 @@ class Exchanger:
         if request.digest and self._received is not None:
             await self._copy(remote, *self._received)
         if request.summary is not None and request.summary.epoch == remote.epoch:
-            self._member.hear(remote, request.summary)
+            self._member.keep_summary(remote, request.summary)
             # A node that hangs must not delay the source.
             cluster.spread(Poll(remote.name, request.summary))
             await self._record(remote, request.summary)

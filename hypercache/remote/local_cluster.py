@@ -14,7 +14,7 @@ from hypercache.limits import REMOTE_FORWARD_WINDOW_BYTES, REMOTE_POLL_SECONDS
 from hypercache.remote.channel import Channel
 from hypercache.remote.connection import ignore, within
 from hypercache.remote.messages import NodeReport, Poll
-from hypercache.resp.remotes import HELD
+from hypercache.resp.remotes import HELD, NO_SUCH_REMOTE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -86,11 +86,11 @@ class LocalCluster:
     async def poll(self, poll: Poll) -> dict[int, NodeReport | None]:
         """Return the report of each of the `cache_nodes`; None for those that do not answer."""
         nodes = self.cache_nodes()
-        asked = [within(REMOTE_POLL_SECONDS, self.clock, self.ask(node_id, poll), "timed out") for node_id in nodes]
-        for each in asked:
+        requests = [within(REMOTE_POLL_SECONDS, self.clock, self.ask(node_id, poll), "timed out") for node_id in nodes]
+        for each in requests:
             each.addErrback(ignore, RemoteError)
         reports: dict[int, NodeReport | None] = {}
-        for node_id, (is_ok, result) in zip(nodes, await DeferredList(asked, consumeErrors=True), strict=True):
+        for node_id, (is_ok, result) in zip(nodes, await DeferredList(requests, consumeErrors=True), strict=True):
             reports[node_id] = result if is_ok else result.raiseException()
         return reports
 
@@ -105,7 +105,7 @@ class LocalCluster:
         """Return a remote. Raises RemoteError if there is none."""
         remote = self.state().remotes.get(name)
         if remote is None:
-            raise RemoteError("no such remote; HYPERCACHE.REMOTE STATUS lists them")
+            raise RemoteError(NO_SUCH_REMOTE)
         return remote
 
     def remote_of(self, peer: Standing) -> Remote:

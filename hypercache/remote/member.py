@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class _Heard(NamedTuple):
+class _Received(NamedTuple):
     """The latest summary of a pair, when it arrived, and the latest one that had a time."""
 
     summary: Summary
@@ -73,7 +73,7 @@ class RemoteMember:
         self._senders: dict[str, Sender] = {}
         self._sessions = count(1)
         self.refusals: dict[int, str] = {}  # by pair, at the leader of a source: why the standby has refused the last exchange
-        self._heard: dict[int, _Heard] = {}  # by pair
+        self._received: dict[int, _Received] = {}  # by pair
         self._known_since: dict[int, float] = {}  # by pair: when this node learned of its epoch
         self._is_replayed = self._is_stopped = False
         cluster.keyspace.created.subscribe(self._store_created)
@@ -130,7 +130,7 @@ class RemoteMember:
         for name in sorted(before.remotes.keys() | state.remotes.keys()):
             old, new = before.remotes.get(name), state.remotes.get(name)
             if old is not None and (new is None or (old.pair_id, old.epoch) != (new.pair_id, new.epoch)):
-                self._heard.pop(old.pair_id, None)
+                self._received.pop(old.pair_id, None)
                 self._known_since.pop(old.pair_id, None)
             if new is None:
                 _log.info("remote {name} was removed", name=name)
@@ -179,10 +179,10 @@ class RemoteMember:
         if remote is None or not self._is_replayed:
             return report
         if poll.summary is not None:
-            self.hear(remote, poll.summary)
+            self.keep_summary(remote, poll.summary)
         if remote.role is Role.STANDBY:
-            heard, complete_ms = self._heard.get(remote.pair_id), self.complete_ms(remote)
-            summary = replace(Summary(remote.epoch) if heard is None else heard.summary, complete_ms=complete_ms)
+            received, complete_ms = self._received.get(remote.pair_id), self.complete_ms(remote)
+            summary = replace(Summary(remote.epoch) if received is None else received.summary, complete_ms=complete_ms)
             return replace(report, summary=summary, partial_ms=self._receiver.partial_ms)
         report = replace(report, stop_token=remote.stop_token if self._server.admission.read_only.is_applied else 0)
         sender = self._senders.get(poll.name)
@@ -191,21 +191,23 @@ class RemoteMember:
             summary.state, summary.reason = HELD, refusal
         return report if sender is None and not refusal else replace(report, slots=slots, summary=summary)
 
-    def hear(self, remote: Remote, summary: Summary) -> None:
+    def keep_summary(self, remote: Remote, summary: Summary) -> None:
         """Keep a summary of the whole source."""
         if summary.epoch == remote.epoch:
-            timed = heard.timed if (heard := self._heard.get(remote.pair_id)) else None
-            self._heard[remote.pair_id] = _Heard(summary, self._cluster.clock.seconds(), summary if summary.complete_ms else timed)
+            timed = received.timed if (received := self._received.get(remote.pair_id)) else None
+            self._received[remote.pair_id] = _Received(
+                summary, self._cluster.clock.seconds(), summary if summary.complete_ms else timed
+            )
 
     def latest(self, remote: Remote) -> Summary | None:
-        """Return the last summary that `hear` has got."""
-        heard = self._heard.get(remote.pair_id)
-        return None if heard is None else heard.summary
+        """Return the last summary given to `keep_summary`."""
+        received = self._received.get(remote.pair_id)
+        return None if received is None else received.summary
 
     def complete_ms(self, remote: Remote) -> int:
         """Return the latest Unix time up to which the standby is known to have all writes; 0 if there is none."""
-        heard, losses = self._heard.get(remote.pair_id), self._state.data_losses
-        timed = None if heard is None else heard.timed
+        received, losses = self._received.get(remote.pair_id), self._state.data_losses
+        timed = None if received is None else received.timed
         if remote.role is Role.SOURCE:
             return 0 if timed is None else timed.complete_ms
         recorded = remote.complete_ms if remote.losses == losses else 0
@@ -215,8 +217,8 @@ class RemoteMember:
         """Describe all remotes by their latest summaries."""
         cluster, state, rows = self._cluster, self._state, []
         for _, remote in sorted(state.remotes.items()):
-            heard, age_ms = self._heard.get(remote.pair_id), 0
-            summary = Summary(remote.epoch) if heard is None else heard.summary
+            received, age_ms = self._received.get(remote.pair_id), 0
+            summary = Summary(remote.epoch) if received is None else received.summary
             if reason := hold_reason(state, remote):
                 summary = Summary(remote.epoch, HELD, reason)
             elif reason := self._offline_reason(remote):
@@ -229,8 +231,8 @@ class RemoteMember:
 
     def _silence(self, remote: Remote) -> float:
         """Return the seconds since the latest summary, or since the start of the epoch."""
-        heard, now = self._heard.get(remote.pair_id), self._cluster.clock.seconds()
-        return now - (self._known_since.get(remote.pair_id, now) if heard is None else heard.at)
+        received, now = self._received.get(remote.pair_id), self._cluster.clock.seconds()
+        return now - (self._known_since.get(remote.pair_id, now) if received is None else received.at)
 
     def _offline_reason(self, remote: Remote) -> str:
         """Return why the latest summary is outdated; empty if it is not."""

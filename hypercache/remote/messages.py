@@ -1,4 +1,4 @@
-"""What the nodes of a source and its standby exchange. RemoteRequest and RemoteResponse carry these structs as MessagePack.
+"""The messages between a source and its standby. RemoteRequest and RemoteResponse carry these structs as MessagePack.
 
 Slots are `hypercache.slots.numbered`. A stamp is `STAMP_BYTES` bytes, because MessagePack has no such integers.
 """
@@ -88,7 +88,7 @@ class Part(_Tagged, frozen=True):
 
 
 class Finding(msgspec.Struct, omit_defaults=True):
-    """What a primary of the standby reports on a `Section`."""
+    """The report of a standby's primary on a `Section`."""
 
     store: str
     floor: bytes = b""
@@ -99,7 +99,7 @@ class Finding(msgspec.Struct, omit_defaults=True):
 
 
 class Incarnation(msgspec.Struct, frozen=True):
-    """What tells whether a standby still has the records that it has acknowledged."""
+    """The state that shows whether a standby still has the records that it has acknowledged."""
 
     ring_version: int
     losses: int
@@ -125,7 +125,7 @@ class Receipt(_Tagged, frozen=True):
 # Reports
 
 
-class StoreFigures(msgspec.Struct, array_like=True):
+class StoreProgress(msgspec.Struct, array_like=True):
     """See `hypercache.resp.remotes.RemoteReport`."""
 
     lag_ms: int = 0
@@ -141,7 +141,7 @@ class Summary(msgspec.Struct):
     epoch: int
     state: str = ""  # offline, full or held; empty while units are acknowledged
     reason: str = ""
-    stores: dict[str, StoreFigures] = {}
+    stores: dict[str, StoreProgress] = {}
     complete_ms: int = 0  # the standby has all writes up to this Unix time; 0 if that is not known now
     is_covered: bool = False  # of all nodes: whether each slot has a primary that has reported
     standby_losses: int | None = None  # its `ControlState.data_losses` then; None for a node without slots
@@ -164,7 +164,7 @@ class NodeReport(_Tagged, frozen=True):
     nonempty: list[str] = []
     stop_token: int = 0  # `Remote.stop_token`, once no write can happen here any more
     slots: int = 0  # at a source: the number of its slots, summed over the stores
-    summary: Summary | None = None  # at a source its own progress, and at a standby the latest that it has heard
+    summary: Summary | None = None  # at a source its own progress, and at a standby the latest that it has received
     partial_ms: int = 0  # at a standby: the latest `Unit.cut_ms` of a partial unit
 
 
@@ -209,6 +209,7 @@ class Exchanged(_Tagged, frozen=True):
 
     standing: Standing
     lacks_definitions: bool = False
+    aborted: str = ""  # why the source has given a `StepDown` up for certain, so that it remains the source
 
 
 class StepDown(_Tagged, frozen=True):

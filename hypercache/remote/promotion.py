@@ -36,6 +36,10 @@ if TYPE_CHECKING:
 _UNCHANGED: Final = "nothing has changed"
 
 
+class _AbortedError(RemoteError):
+    """The source has not proposed to step down."""
+
+
 class Promotions:
     """Both sides of a promotion. The methods raise RemoteError."""
 
@@ -74,9 +78,11 @@ class Promotions:
                 reply: Exchanged = await connection.ask(remote, request, seconds + REMOTE_DIAL_SECONDS)
             except RemoteError as error:
                 unknown = f"the source has not confirmed the promotion ({error}); HYPERCACHE.REMOTE STATUS shows the result"
-                raise error if str(error).endswith(_UNCHANGED) else RemoteError(unknown) from None
+                raise RemoteError(unknown) from None
         finally:
             connection.close()
+        if reply.aborted:
+            raise RemoteError(f"{reply.aborted}; {_UNCHANGED}")
         await self._exchanger.meet(reply.standing)
         if cluster.remote(name).role is not Role.SOURCE:
             raise RemoteError("the roles have changed meanwhile; try again")
@@ -87,7 +93,7 @@ class Promotions:
         reports = [each for each in (await cluster.poll(Poll(name))).values() if each is not None]
         summaries = [each.summary for each in reports if each.summary is not None and each.summary.epoch == remote.epoch]
         complete_ms = max((each.complete_ms for each in summaries), default=0)
-        syncing = max((figures.syncing_slots for each in summaries for figures in each.stores.values()), default=0)
+        syncing = max((progress.syncing_slots for each in summaries for progress in each.stores.values()), default=0)
 
         def promoted(current: Remote | None) -> Remote:
             current = require_pair(current, remote.pair_id)
@@ -118,11 +124,13 @@ class Promotions:
             # The leader does the same if this fails.
             with suppress(RemoteError):
                 await cluster.update(peer.name, partial(without_stop, token))
-            raise RemoteError(f"{error}; {_UNCHANGED}") from None
+            return Exchanged(standing_of(remote), aborted=str(error))
         finally:
             connection.close()
         try:
             await cluster.update(peer.name, partial(self._stepped_down, token, request, definitions))
+        except _AbortedError as error:
+            return Exchanged(standing_of(remote), aborted=str(error))
         finally:
             await cluster.update(peer.name, partial(without_stop, token))
         return Exchanged(standing_of(cluster.remote_of(peer)))
@@ -177,9 +185,9 @@ class Promotions:
     def _stepped_down(self, token: int, request: StepDown, definitions: Definitions | None, remote: Remote | None) -> Remote:
         cluster, state = self._cluster, self._cluster.state()
         if remote is None or remote.stop_token != token or hold_reason(state, remote):
-            raise RemoteError(f"the source has given the promotion up; {_UNCHANGED}")
+            raise _AbortedError("the source has given the promotion up")
         if definitions != definitions_of(state, remote, cluster.keyspace.databases):
-            raise RemoteError(f"the definitions of the source are changing; {_UNCHANGED}")
+            raise _AbortedError("the definitions of the source are changing")
         standby = as_standby(state, remote, remote.epoch + 1)
         return replace(standby, peer_losses=request.losses, complete_ms=request.now_ms)
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.cluster_state.remotes import covered_stores, hold_reason, obstacle
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.cluster_state.state import Role
-from hypercache.remote.messages import StoreFigures, Summary
+from hypercache.remote.messages import StoreProgress, Summary
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, NOT_COPIED, OFFLINE, SYNCING, RemoteReport
 from hypercache.slots import SLOTS
 
@@ -27,20 +27,20 @@ def join_reports(state: ControlState, remote: Remote, databases: int, reports: M
         joined.state, joined.reason = HELD, reason
         return joined
     current = [each for each in reports.values() if each is not None and each.ring_version == state.ring_version]
-    summaries = [each.summary for each in current if each.summary is not None and each.summary.epoch == remote.epoch]
+    current = [each for each in current if each.summary is not None and each.summary.epoch == remote.epoch]
+    summaries = [each.summary for each in current if each.summary is not None]
     for summary in summaries:
         if _SEVERITY.index(summary.state) > _SEVERITY.index(joined.state):
             joined.state, joined.reason = summary.state, summary.reason
         for name, own in summary.stores.items():
-            total = joined.stores.setdefault(name, StoreFigures())
+            total = joined.stores.setdefault(name, StoreProgress())
             total.lag_ms = max(total.lag_ms, own.lag_ms)
             total.lag_keys += own.lag_keys
             total.syncing_slots += own.syncing_slots
             total.sent_bytes += own.sent_bytes
             total.is_used |= own.is_used
-    slots = sum(each.slots for each in current if each.summary is not None and each.summary.epoch == remote.epoch)
     losses = {each.standby_losses for each in summaries} - {None}
-    joined.is_covered = slots == SLOTS * len(covered_stores(state, remote, databases))
+    joined.is_covered = sum(each.slots for each in current) == SLOTS * len(covered_stores(state, remote, databases))
     if joined.is_covered and len(losses) == 1:
         joined.complete_ms, joined.standby_losses = min(each.complete_ms for each in summaries), losses.pop()
     for node_id, each in reports.items():
@@ -57,10 +57,10 @@ def rows_of(
     # Nodes that report nothing cannot say how far behind they are.
     unknown_lag_ms = 0 if summary.is_covered else max(1, age_ms)
     for name in names:
-        figures = summary.stores.get(name, StoreFigures())
-        if is_numbered(name) and not (remote.stores or name == "default" or figures.is_used or figures.lag_keys):
+        progress = summary.stores.get(name, StoreProgress())
+        if is_numbered(name) and not (remote.stores or name == "default" or progress.is_used or progress.lag_keys):
             continue
-        is_syncing = figures.syncing_slots or not summary.is_covered
+        is_syncing = progress.syncing_slots or not summary.is_covered
         if name == "default" and not is_syncing:
             # It stands for the numbered stores without a row, which may still have keys at the standby.
             is_syncing = any(each.syncing_slots for other, each in summary.stores.items() if is_numbered(other))
@@ -72,10 +72,10 @@ def rows_of(
                 summary.state or (SYNCING if is_syncing else IN_SYNC),
                 summary.reason,
                 remote.epoch,
-                max(figures.lag_ms, unknown_lag_ms),
-                figures.lag_keys,
-                figures.syncing_slots,
-                figures.sent_bytes,
+                max(progress.lag_ms, unknown_lag_ms),
+                progress.lag_keys,
+                progress.syncing_slots,
+                progress.sent_bytes,
                 complete_ms,
             )
         )

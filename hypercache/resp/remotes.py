@@ -1,4 +1,4 @@
-"""What commands know of the cluster's source and standby clusters (`hypercache.remote`)."""
+"""The commands' interface to the cluster's source and standby clusters (`hypercache.remote`)."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ OFFLINE: Final = "offline"
 FULL: Final = "full"
 HELD: Final = "held"
 NOT_COPIED: Final = "not-copied"
+
+NO_SUCH_REMOTE: Final = "no such remote; HYPERCACHE.REMOTE STATUS lists them"
 
 
 class RemoteReport(msgspec.Struct, frozen=True):

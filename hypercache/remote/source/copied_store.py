@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT, REMOTE_ATOMIC_BYTES, REMOTE_STEP_BYTES
-from hypercache.remote.messages import HASH_BYTES, Section, StoreFigures, stamp_bytes
+from hypercache.remote.messages import HASH_BYTES, Section, StoreProgress, stamp_bytes
 from hypercache.remote.source.encoder import RecordEncoder
-from hypercache.remote.source.slots import Asked, SlotStates
+from hypercache.remote.source.slots import QueriedSlots, SlotStates
 from hypercache.replication.sync.diff import keys_of
 from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
@@ -30,7 +30,7 @@ class Sent(msgspec.Struct):
     since: float  # the time of its oldest change
     keys: list[bytes]
     has_floor: bool
-    asked: Asked | None
+    queried: QueriedSlots | None
     is_partial: bool
     copied: int = 0  # the slots whose copy it completes
 
@@ -213,7 +213,7 @@ class CopiedStore:
             self._hold_back(slots.streaming)
         section = Section(self.name, self.identity, self.is_whole)
         since = now if self._changed_at is None else self._changed_at
-        sent = Sent(self._generation, since, list(self._waiting), has_floor=False, asked=None, is_partial=False)
+        sent = Sent(self._generation, since, list(self._waiting), has_floor=False, queried=None, is_partial=False)
         self._waiting, self._changed_at, sent.copied, self._requeued_slots = {}, None, self._requeued_slots, 0
         if store is not None and store.floor > self._sent_floor and slots.assigned:
             section.floor, sent.has_floor, self._sent_floor = stamp_bytes(store.floor), True, store.floor
@@ -222,13 +222,13 @@ class CopiedStore:
             if slots.ready and (not self.is_whole or self._is_partial or slots.ready == slots.syncing or not may_list):
                 sent.since = self._syncing_since
                 self._release(sent)
-            if asked := slots.ask(store, self._placement.unserved(self.name, slots.assigned), may_list=may_list):
-                section.query, sent.asked = asked
+            if query := slots.next_query(store, self._placement.unserved(self.name, slots.assigned), may_list=may_list):
+                section.query, sent.queried = query
             self._slots_changed()
         if store is not None and sent.keys:
             self.encoder.encode(store, sent.keys, section)
             self.sent_bytes += sum(map(len, section.batches)) + sum(len(each.data) for each in section.large)
-        return (section, sent) if sent.keys or sent.has_floor or sent.asked else None
+        return (section, sent) if sent.keys or sent.has_floor or sent.queried else None
 
     def _release(self, sent: Sent) -> None:
         """Move the keys of some ready slots into a unit. A slot is split only if it is too large, and so is a whole store."""
@@ -276,9 +276,9 @@ class CopiedStore:
             return
         if sent.has_floor:
             self._sent_floor = 0
-        if sent.asked is not None:
+        if sent.queried is not None:
             self.collect()
-            self.slots.ask_again(sent.asked)
+            self.slots.requeue(sent.queried)
             self._slots_changed()
         if sent.keys:
             self.encoder.forget(sent.keys)
@@ -294,13 +294,13 @@ class CopiedStore:
         if self._has_later_flush(max((int.from_bytes(each.floor) for each in findings), default=0)):
             return False
         keys = self._supersede({key: int.from_bytes(stamp) for each in findings for key, stamp in each.newer.items()})
-        if sent.asked is not None:
-            self.slots.answer(sent.asked, findings)
+        if sent.queried is not None:
+            self.slots.answer(sent.queried, findings)
             self._slots_changed()
             wanted = b"".join(each.wanted for each in findings)
             hashes = {int.from_bytes(wanted[start : start + HASH_BYTES]) for start in range(0, len(wanted), HASH_BYTES)}
             if hashes and self._store is not None:
-                keys += keys_of(self._store, slots_in(sent.asked.summaries), hashes)
+                keys += keys_of(self._store, slots_in(sent.queried.summaries), hashes)
         if keys:
             self.encoder.forget(keys)
             self._keep(keys)
@@ -332,7 +332,7 @@ class CopiedStore:
                 store.supersede(key, stamp)
         return list(newer)
 
-    def figures(self, in_flight: Sequence[Sent]) -> StoreFigures | None:
+    def progress(self, in_flight: Sequence[Sent]) -> StoreProgress | None:
         """Return the lag; None for a store that has no keys and has sent none."""
         store, syncing = self._store, self.slots.syncing
         in_flight = [each for each in in_flight if each.keys or each.has_floor]
@@ -348,4 +348,4 @@ class CopiedStore:
         # A slot is reported as syncing until the standby has acknowledged its copy.
         for copied in (self._requeued_slots if self._waiting else 0, *(each.copied for each in in_flight)):
             syncing |= copied
-        return StoreFigures(lag_ms, keys, syncing.bit_count(), self.sent_bytes, is_used)
+        return StoreProgress(lag_ms, keys, syncing.bit_count(), self.sent_bytes, is_used)

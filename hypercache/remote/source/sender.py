@@ -21,7 +21,7 @@ from hypercache import limits
 from hypercache.backoff import Backoff
 from hypercache.cluster_state.remotes import covered_stores, needs_one_primary, store_identity
 from hypercache.errors import RemoteError
-from hypercache.remote.connection import ignore, within
+from hypercache.remote.connection import ignore
 from hypercache.remote.messages import Receipt, Summary, Unit
 from hypercache.remote.source.copied_store import CopiedStore, Sent
 from hypercache.resp.remotes import FULL, HELD, OFFLINE
@@ -53,6 +53,11 @@ class _InFlight(msgspec.Struct, eq=False):
     is_complete: bool  # whether the standby then has all writes before `cut_ms`
     result: Deferred[Any]
     receipt: Receipt | None = None
+
+    @property
+    def has_query(self) -> bool:
+        """Whether it is part of a comparison."""
+        return any(each.queried for each in self.sections.values())
 
 
 class Sender:
@@ -89,6 +94,7 @@ class Sender:
         self._logged_state = ""
         self._was_skewed = False  # keys have then expired early in one cluster
         self._failing_since = self._sent_at = self._next_cut_at = self._repair_at = 0.0
+        self._next_copy_at = self._next_findings_at = 0.0  # the ends of the pauses that leave time for the clients
         self._complete_ms = 0
         self._latest_cut_ms = 0  # of any acknowledged unit
 
@@ -164,8 +170,8 @@ class Sender:
         elif self._error is not None and self._is_failing():
             summary.state, summary.reason = self._error.state, str(self._error)
         for name, store in self._stores.items():
-            if figures := store.figures([each.sections[store] for each in self._in_flight if store in each.sections]):
-                summary.stores[name] = figures
+            if progress := store.progress([each.sections[store] for each in self._in_flight if store in each.sections]):
+                summary.stores[name] = progress
         if self._incarnation is not None:
             summary.complete_ms, summary.standby_losses = self._complete_ms, self._incarnation.losses
         return summary
@@ -221,12 +227,7 @@ class Sender:
         self._session, self._number = next(self._sessions), 0
         channel = await self._connection.open(self.remote)
         unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint)
-        try:
-            receipt = await within(limits.REMOTE_DIAL_SECONDS, self._clock, channel.request(msgspec.msgpack.encode(unit)), _SILENT)
-        except RemoteError as error:
-            if str(error) == _SILENT:
-                self._connection.close()
-            raise
+        receipt = await self._connection.ask(self.remote, unit, limits.REMOTE_DIAL_SECONDS, _SILENT)
         self._check_clock(unit.cut_ms, receipt)
         self._meet(receipt.incarnation)
         self._channel, self._ended = channel, Deferred()
@@ -336,8 +337,9 @@ class Sender:
         if sum(sizes) - max(sizes, default=0) > limits.REMOTE_ATOMIC_BYTES:
             for each in stores:
                 each.put_off()
-        queries = sum(any(sent.asked for sent in unit.sections.values()) for unit in self._in_flight)
-        may_copy = 2 * self._in_flight_bytes < limits.REMOTE_WINDOW_BYTES and queries < limits.REMOTE_QUERIES_MAX_COUNT
+        queries = sum(unit.has_query for unit in self._in_flight)
+        has_room = 2 * self._in_flight_bytes < limits.REMOTE_WINDOW_BYTES and queries < limits.REMOTE_QUERIES_MAX_COUNT
+        may_copy = has_room and now >= self._next_copy_at
         sections, sent_by_store, has_copied = [], {}, False
         for each in stores:
             copies = may_copy and not has_copied and each.has_copying
@@ -345,14 +347,25 @@ class Sender:
             if (copies or each.has_changes) and (cut := each.cut(may_copy=copies)):
                 sections.append(cut[0])
                 sent_by_store[each] = cut[1]
-                has_copied = has_copied or (copies and (cut[1].asked is not None or each.sent_bytes > size + limits.KIB))
+                has_copied = has_copied or (copies and (cut[1].queried is not None or each.sent_bytes > size + limits.KIB))
         resent_bytes = sum(each.encoder.take_resent_bytes() for each in sent_by_store)
         self._next_cut_at = now + resent_bytes / limits.FEED_RESEND_BYTES_PER_SECOND
-        if has_copied:
-            self._schedule(limits.REMOTE_STEP_PAUSE_SECONDS)
         if sections or self._is_idle():
             self._send(sections, sent_by_store, is_complete=not any(each.slots.syncing for each in stores))
             self._cluster.placement.dispatch_changes()
+        if has_copied:
+            self._pause_copying(now)
+        if has_copied or (now < self._next_copy_at and any(each.has_copying for each in stores)):
+            self._schedule_copying()
+
+    def _pause_copying(self, began: float) -> None:
+        """Leave most of the event loop's time to the clients, after work on a copy or a comparison."""
+        now = self._clock.seconds()
+        pause = max(limits.REMOTE_STEP_PAUSE_MIN_SECONDS, limits.REMOTE_STEP_PAUSE_FACTOR * (now - began))
+        self._next_copy_at = min(max(now, self._next_copy_at) + pause, now + limits.REMOTE_STEP_PAUSE_MAX_SECONDS)
+
+    def _schedule_copying(self) -> None:
+        self._schedule(max(limits.REMOTE_STEP_PAUSE_MIN_SECONDS, self._next_copy_at - self._clock.seconds()))
 
     def _is_idle(self) -> bool:
         return bool(self.remote.stop_token) or self._clock.seconds() >= self._sent_at + limits.REMOTE_IDLE_SECONDS / 2
@@ -394,10 +407,15 @@ class Sender:
         if any(each.has_changes for each in unit.sections):
             self._schedule(limits.FEED_INTERVAL_SECONDS)
         if any(each.has_copying for each in self._stores.values()):
-            self._schedule(limits.REMOTE_STEP_PAUSE_SECONDS)
+            self._schedule_copying()
 
     def _process_receipts(self) -> None:
         while self._in_flight and (receipt := self._in_flight[0].receipt) is not None:
+            began, has_findings = self._clock.seconds(), self._in_flight[0].has_query
+            if has_findings and began < self._next_findings_at:
+                # The receipts of a whole window of queries can arrive together.
+                self._schedule(limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
+                return
             unit = self._in_flight.popleft()
             self._in_flight_bytes -= unit.size
             for store, sent in unit.sections.items():
@@ -405,6 +423,9 @@ class Sender:
                     self._cluster.placement.dispatch_changes()
                     for each in (unit, *self._in_flight):
                         each.is_complete = False
+            if has_findings:
+                self._pause_copying(began)
+                self._next_findings_at = self._clock.seconds() + limits.REMOTE_STEP_PAUSE_MIN_SECONDS
             if unit.is_complete:
                 # A write can follow in the same millisecond.
                 self._complete_ms = unit.cut_ms - 1

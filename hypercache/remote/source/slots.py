@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 
-class Asked(NamedTuple):
+class QueriedSlots(NamedTuple):
     """The slots of a query in flight."""
 
     digests: int
@@ -99,7 +99,7 @@ class SlotStates:
         self.missing &= ~slots
         self.recorded &= ~slots
 
-    def ask(self, store: Store | None, unserved: int, *, may_list: bool) -> tuple[Query, Asked] | None:
+    def next_query(self, store: Store | None, unserved: int, *, may_list: bool) -> tuple[Query, QueriedSlots] | None:
         """Return the next query, if there is one. Without ``may_list`` it has no summaries, whose results need memory."""
         query, digests, summaries = Query(), 0, 0
         if due := self._due & ~unserved:
@@ -120,22 +120,22 @@ class SlotStates:
         self._differing &= ~summaries
         new = (digests | summaries) & ~self.streaming & ~self.ready
         self.recorded |= new
-        return query, Asked(digests, summaries, new)
+        return query, QueriedSlots(digests, summaries, new)
 
-    def ask_again(self, asked: Asked) -> None:
+    def requeue(self, queried: QueriedSlots) -> None:
         """Note that a query will get no answer."""
-        self._due |= asked.digests
-        self._differing |= asked.summaries
-        self.recorded &= ~asked.new
+        self._due |= queried.digests
+        self._differing |= queried.summaries
+        self.recorded &= ~queried.new
 
-    def answer(self, asked: Asked, findings: Sequence[Finding]) -> None:
+    def answer(self, queried: QueriedSlots, findings: Sequence[Finding]) -> None:
         """Apply the answers of the standby's primaries."""
-        missing = asked.digests & flags_of(slot for each in findings for slot in numbers_in(each.missing))
-        differing = asked.digests & flags_of(slot for each in findings for slot in numbers_in(each.differing))
-        self._postponed |= missing & asked.new
-        self.ready |= asked.new & ~(missing | differing)
-        self.recorded &= ~(asked.new & (missing | differing))
-        self._differing |= differing | missing & ~asked.new
+        missing = queried.digests & flags_of(slot for each in findings for slot in numbers_in(each.missing))
+        differing = queried.digests & flags_of(slot for each in findings for slot in numbers_in(each.differing))
+        self._postponed |= missing & queried.new
+        self.ready |= queried.new & ~(missing | differing)
+        self.recorded &= ~(queried.new & (missing | differing))
+        self._differing |= differing | missing & ~queried.new
         self._end_postponement()
 
     def _end_postponement(self) -> None:

@@ -54,11 +54,11 @@ class Gateway:
             raise RemoteError("the standby's ring is changing")
         parts = self._split(unit)
         self._sessions[link], session.number = session, unit.number
-        asked = []
+        requests = []
         for node_id, sections in sorted(parts.items(), key=lambda each: each[0] == cluster.ring.own_id):
             previous, session.previous[node_id] = session.previous.get(node_id, 0), unit.number
-            asked.append(cluster.ask(node_id, Part(replace(unit, sections=sections), previous, version)))
-        return gatherResults(asked, consumeErrors=True).addCallbacks(self._join, _first_error)
+            requests.append(cluster.ask(node_id, Part(replace(unit, sections=sections), previous, version)))
+        return gatherResults(requests, consumeErrors=True).addCallbacks(self._join, _first_error)
 
     def _split(self, unit: Unit) -> dict[int, list[Section]]:
         parts: dict[int, list[Section]] = defaultdict(list)

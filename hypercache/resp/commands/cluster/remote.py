@@ -12,6 +12,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR
 from hypercache.resp.commands.cluster.stores import numbered_or_named
 from hypercache.resp.execution.call import explain
 from hypercache.resp.metadata.traits import ASKS_REMOTE
+from hypercache.resp.remotes import NO_SUCH_REMOTE
 from hypercache.resp.replies import OK, array, described
 from hypercache.resp.table import command, container
 
@@ -93,7 +94,7 @@ def status(session: Session, args: list[bytes]) -> None:
 
     def encode(reports: list[RemoteReport]) -> bytes:
         if len(args) == 3 and not (reports := [each for each in reports if each.name == _text(args[2])]):
-            raise CommandError("ERR no such remote; HYPERCACHE.REMOTE STATUS lists them")
+            raise CommandError(f"ERR {NO_SUCH_REMOTE}")
         rows = ({name.replace("_", "-"): value for name, value in msgspec.structs.asdict(each).items()} for each in reports)
         return array([described(session.resp, each) for each in rows])
 

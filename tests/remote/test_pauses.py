@@ -1,0 +1,68 @@
+"""A source pauses between the steps of a copy or a comparison, so that it serves its clients meanwhile."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+
+from hypercache import limits
+from hypercache.remote.source.copied_store import CopiedStore
+from hypercache.remote.source.sender import Sender
+from tests.harness.regions import regions
+from tests.remote.pairs import ask, catch_up, remote
+
+pytestmark = pytest.mark.slow
+
+STEP_SECONDS = 0.02
+
+
+@pytest.fixture
+def source_and_standby():
+    source, standby = regions(1, 1)
+    assert ask(source, "MSET", *(word for number in range(2000) for word in (f"key:{number}", "v" * 500))) == b"OK"
+    return source, standby
+
+
+def test_the_pause_after_a_step_grows_with_its_duration_although_clients_write(source_and_standby, monkeypatch) -> None:
+    source, standby = source_and_standby
+    times, release, cut = [], CopiedStore._release, Sender._cut
+
+    def timed_release(self, sent):
+        times.append(self._now())
+        release(self, sent)
+
+    def slow_cut(self, now):
+        cut(self, now - STEP_SECONDS)
+
+    monkeypatch.setattr(CopiedStore, "_release", timed_release)
+    monkeypatch.setattr(Sender, "_cut", slow_cut)
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    for number in range(200):
+        ask(source, "SET", f"key:{number}", "w")
+        source.run(0.005)
+    catch_up(source)
+    assert len(times) > 5
+    assert min(later - earlier for earlier, later in pairwise(times)) >= limits.REMOTE_STEP_PAUSE_FACTOR * STEP_SECONDS
+
+
+def test_findings_that_arrive_together_are_applied_one_by_one(source_and_standby, monkeypatch) -> None:
+    source, standby = source_and_standby
+    times, acknowledge = [], CopiedStore.acknowledge
+
+    def timed(self, sent, findings):
+        if sent.queried:
+            times.append(self._now())
+        return acknowledge(self, sent, findings)
+
+    monkeypatch.setattr(CopiedStore, "acknowledge", timed)
+    monkeypatch.setattr("hypercache.remote.source.slots.REMOTE_STEP_DIGESTS_COUNT", 16)
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    source.wait(lambda: times, 5.0, 0.001)
+    standby.pause(standby.first)
+    source.run(0.2)
+    standby.resume(standby.first)
+    catch_up(source)
+    assert len(times) > 50
+    assert min(later - earlier for earlier, later in pairwise(times)) > limits.REMOTE_STEP_PAUSE_MIN_SECONDS / 2
+    assert standby.counts() == [2000]
