@@ -122,10 +122,21 @@ def definitions_of(state: ControlState, remote: Remote, databases: int) -> Defin
     return Definitions(
         tuple(replace(state.stores[name], created_index=0, copy_of=store_identity(state, name)) for name in named),
         tuple(StoreSharding(name, mode_of(state, name), sharding_of(state, name).use) for name in names),
-        tuple(sorted((number, name) for number, name in state.databases.items() if name in named)),
+        _mappings_of(state, remote),
         tuple(library for _, library in sorted(state.libraries.items())),
         tuple(each for _, each in sorted(state.metadata.items()) if each.store in names),
     )
+
+
+def _mappings_of(state: ControlState, remote: Remote) -> tuple[tuple[int, str], ...]:
+    """Return a source's mappings to the stores of a pair. They outlive their stores at the standby too."""
+    names = {name for name in state.databases.values() if covers(state, remote, name) or _is_dropped(state, remote, name)}
+    return tuple(sorted((number, name) for number, name in state.databases.items() if name in names))
+
+
+def _is_dropped(state: ControlState, remote: Remote, name: str) -> bool:
+    """Return True if a name has no store, but a store of that name could belong to a pair."""
+    return name not in state.stores and (not remote.stores or name in remote.stores)
 
 
 def as_standby(state: ControlState, remote: Remote, epoch: int) -> Remote:
@@ -140,6 +151,7 @@ def as_standby(state: ControlState, remote: Remote, epoch: int) -> Remote:
         peer_losses=None,
         copied_stores=stores,
         copied_libraries=tuple(sorted(state.libraries)),
+        copied_databases=tuple(number for number, _ in _mappings_of(state, remote)),
     )
 
 
@@ -155,6 +167,7 @@ def as_source(remote: Remote, epoch: int, losses: int, peer_losses: int | None =
         complete_ms=0,
         copied_stores=(),
         copied_libraries=(),
+        copied_databases=(),
     )
 
 
@@ -192,12 +205,19 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
     remote, wanted = state.remotes.get(command.name), command.definitions
     if remote is None or remote.role is not Role.STANDBY or remote.epoch != command.epoch or remote.is_diverged:
         return refused(state, Code.STALE, f"remote '{command.name}' has changed meanwhile")
+    own_mappings = {number: name for number, name in state.databases.items() if number not in remote.copied_databases}
+    names = tuple(each.name for each in wanted.stores)
+    # Both clusters may have mapped a store of their own, which the source has since dropped.
+    mappings = {number: name for number, name in wanted.databases if name in names or own_mappings.get(number) != name}
     copied = replace(
         remote,
-        copied_stores=tuple(each.name for each in wanted.stores),
+        copied_databases=tuple(mappings),
+        copied_stores=names,
         copied_libraries=tuple(each.name for each in wanted.libraries),
     )
-    if (foreign := _foreign_store(state, copied, wanted)) is not None:
+    if (
+        foreign := _foreign_store(state, copied, replace(wanted, databases=tuple(mappings.items())), remote.copied_stores)
+    ) is not None:
         return refused(state, Code.INVALID, f"store {foreign!r} does not belong to remote '{remote.name}'")
     stores = {name: each for name, each in state.stores.items() if name not in remote.copied_stores}
     for each in wanted.stores:
@@ -213,26 +233,28 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
             return refused(state, Code.EXISTS, f"the standby has another function library '{library.name}'; delete it there")
     if duplicate := duplicate_function(libraries.values()):
         return refused(state, Code.EXISTS, f"the standby has a function {duplicate} of its own; delete it there")
+    if taken := sorted(number for number, name in mappings.items() if own_mappings.get(number, name) != name):
+        return refused(state, Code.EXISTS, f"the standby maps database {taken[0]} to another store; unmap it in one cluster")
     after = replace(
         state,
         stores=stores,
         libraries=libraries,
         remotes={**state.remotes, remote.name: copied},
         sharding=_copied_sharding(state, wanted, stores.keys()),
-        databases={n: name for n, name in state.databases.items() if not covers(state, remote, name)} | dict(wanted.databases),
+        databases=own_mappings | mappings,
         metadata={key: each for key, each in state.metadata.items() if not covers(state, remote, each.store)}
         | {(each.store, each.plugin): each for each in wanted.metadata},
     )
     return Effect(state if after == state else after)
 
 
-def _foreign_store(state: ControlState, remote: Remote, wanted: Definitions) -> str | None:
-    """Return a store that a source's definitions must not concern. ``remote`` lists their stores as copied."""
+def _foreign_store(state: ControlState, remote: Remote, wanted: Definitions, earlier: Container[str]) -> str | None:
+    """Return a store that a source's definitions must not concern. ``remote`` lists their stores, and ``earlier`` the last ones."""
     for each in wanted.stores:
         if obstacle(each) or not each.copy_of or is_numbered(each.name) or not is_store_name(each.name):
             return each.name
     names = [*remote.copied_stores, *(each.name for each in wanted.sharding), *(each.store for each in wanted.metadata)]
-    names += [name for _, name in wanted.databases]
+    names += [name for _, name in wanted.databases if name not in earlier and not _is_dropped(state, remote, name)]
     return next((name for name in names if not covers(state, remote, name)), None)
 
 
@@ -270,6 +292,8 @@ def _copied_subject(state: ControlState, remote: Remote, command: Command) -> st
         return f"store '{command.name}'" if is_covered else ""
     if isinstance(command, DropStore | SetSharding):
         names = [command.name]
+    elif isinstance(command, MapDatabase) and command.number in remote.copied_databases:
+        return f"database {command.number}"
     elif isinstance(command, MapDatabase):
         names = [command.name, state.databases.get(command.number, "")]
     elif isinstance(command, ChangeMetadata):

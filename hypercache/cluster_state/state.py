@@ -273,6 +273,7 @@ class Remote(msgspec.Struct, frozen=True):
     complete_ms: int = 0  # a standby has all writes up to this Unix time, unless it has had more losses
     copied_stores: tuple[str, ...] = ()  # the named stores that a standby has from its source
     copied_libraries: tuple[str, ...] = ()
+    copied_databases: tuple[int, ...] = ()  # the numbers of the mappings
 
 
 class Definitions(msgspec.Struct, frozen=True):

@@ -101,7 +101,12 @@ class Pairing:
         advice = ", which would be deleted; empty it there first"
         if previous is not None:
             # An earlier ADD has failed halfway, or the source has removed this remote or has been replaced.
-            remote = replace(remote, copied_stores=previous.copied_stores, copied_libraries=previous.copied_libraries)
+            remote = replace(
+                remote,
+                copied_stores=previous.copied_stores,
+                copied_libraries=previous.copied_libraries,
+                copied_databases=previous.copied_databases,
+            )
             stores += covered_stores(state, previous, request.databases)
             advice = f", which still has an earlier remote '{peer.name}'; REMOVE that there first"
         await self._require_empty(peer.name, stores, advice)

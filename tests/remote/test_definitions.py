@@ -54,6 +54,39 @@ def test_standby_of_some_stores_has_definitions_of_its_own_and_keeps_them() -> N
     assert standby.state.libraries == source.state.libraries
 
 
+def store(cluster, *arguments):
+    assert ask(cluster, "HYPERCACHE.STORE", *arguments) == b"OK"
+
+
+def test_a_mapping_outlives_its_store_at_the_standby_until_the_source_removes_it() -> None:
+    source, standby = pair()
+    store(source, "CREATE", "carts")
+    store(source, "MAP", 1, "carts")
+    source.wait(lambda: standby.state.databases)
+    store(source, "DROP", "carts")
+    source.wait(lambda: "carts" not in standby.state.stores)
+    assert standby.state.databases == {1: "carts"}
+    assert "change it at the source" in str(ask(standby, "HYPERCACHE.STORE", "UNMAP", 1))
+    assert remote(standby, "PROMOTE", "dr") == b"OK"
+    store(standby, "UNMAP", 1)
+    source.wait(lambda: not source.state.databases)
+
+
+def test_a_standby_keeps_its_own_mappings() -> None:
+    source, standby = pair()
+    for cluster in (source, standby):
+        store(cluster, "CREATE", "locks", "LEVEL", "raft")
+        store(cluster, "MAP", 1, "locks")
+    store(source, "DROP", "locks")
+    store(source, "CREATE", "carts")
+    source.wait(lambda: "carts" in standby.state.stores)
+    store(source, "MAP", 1, "carts")
+    wait_for(source, "held")
+    assert standby.state.databases == {1: "locks"}
+    store(standby, "UNMAP", 1)
+    source.wait(lambda: standby.state.databases == {1: "carts"})
+
+
 @pytest.mark.parametrize(
     "definitions",
     [
