@@ -47,6 +47,7 @@ class Replication:
         ring: the slot assignment; None without a control plane, where every node holds all slots.
         tracer: tracks which changes are traced; None if tracing is off.
         boot, state, log: see `RecordedFailovers`.
+        was_member: whether the node belonged to a cluster before this boot.
 
     Attributes:
         changes: dispatches the stores' changes.
@@ -79,6 +80,7 @@ class Replication:
         boot: int = 0,
         state: Callable[[], ControlState] = ControlState,
         log: LocalLog | None = None,
+        was_member: bool = False,
     ) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
@@ -106,7 +108,9 @@ class Replication:
             self.replicator.met.subscribe(full_mesh.met)
         self.inbound = InboundStreams()
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
-        self.non_members = NonMemberGate(self.replicator.ring, state, self.changes.dispatch_if_changed, clock=clock, wall=wall)
+        self.non_members = NonMemberGate(
+            self.replicator.ring, state, self.changes.dispatch_if_changed, boot=boot if was_member else 0, clock=clock, wall=wall
+        )
         # It must see each ring change before the handovers do.
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
         self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)

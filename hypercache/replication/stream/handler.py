@@ -179,9 +179,11 @@ class ReplicateHandler(ReplicationFastPath):
             if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp if extension else 0):
                 return RETRY_LATER
             stream.torn = True
-        if link.member or self._non_members is None:
-            return self._apply(message, extension, context.now_ms, member=link.member)
-        return self._non_members.admit(message, context.now_ms, partial(self._apply, message, extension, member=False))
+        # Only members may send batches. A base peer can become a member while its changes wait.
+        gate = None if message.operation == _RECORDS else self._non_members
+        if gate is not None and (not link.member or (extension is None and gate.is_delaying(message.key))):
+            return gate.admit(message, context.now_ms, partial(self._apply, message, extension, member=link.member))
+        return self._apply(message, extension, context.now_ms, member=link.member)
 
     def _commit(
         self, context: PeerContext, message: ReplicateData, extension: Extension, stream: InboundStream

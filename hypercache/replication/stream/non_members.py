@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.changes.apply import RETRY_LATER
 from hypercache.cluster_state.former_rings import may_take_any_slot
@@ -37,6 +37,8 @@ class _Delayed(NamedTuple):
 class NonMemberGate:
     """The links' limit on pending responses limits the changes that wait. ``dispatch`` logs and sends the applied changes.
 
+    ``boot`` is this node's boot number if it was a member before, otherwise 0.
+
     Attributes:
         has_changes: whether this boot has received a non-member's change while it did not hold all slots.
         report_due: notified when that becomes true.
@@ -48,6 +50,7 @@ class NonMemberGate:
         state: Callable[[], ControlState],
         dispatch: Callable[[], None],
         *,
+        boot: int,
         clock: IReactorTime,
         wall: Callable[[], float],
     ) -> None:
@@ -56,6 +59,7 @@ class NonMemberGate:
         self._ring = ring
         self._state = state
         self._dispatch = dispatch
+        self._boot = boot
         self._clock = clock
         self._wall = wall
         self._open_in: ControlState | None = None  # the last state in which no change had to wait
@@ -72,6 +76,10 @@ class NonMemberGate:
     def admits_all(self) -> bool:
         """Note that a non-member has sent a change. Return True if no change has to wait."""
         return not self._delayed and self._is_open()
+
+    def is_delaying(self, key: bytes) -> bool:
+        """Return True if a change of a key waits."""
+        return key in self._delayed_keys
 
     def admit(
         self, message: ReplicateData, now_ms: int, apply: Callable[[int], ReplicateResponse]
@@ -93,12 +101,15 @@ class NonMemberGate:
         state, own_id = self._state(), self._ring.view.own_id
         if state is self._open_in:
             return True
-        holds_all = state.in_ring(own_id) and len(state.ring) <= state.longest_list()
-        if not (holds_all or self.has_changes):
-            self.has_changes = True
-            self._clock.callLater(0, self.report_due)
-        if holds_all or may_take_any_slot(state, own_id):
+        if state.in_ring(own_id) and len(state.ring) <= state.longest_list():
             self._open_in = state
+        elif not self._boot or (own_id in state.members and state.members[own_id].boot == self._boot):
+            # Earlier states are those of the log's replay.
+            if not self.has_changes:
+                self.has_changes = True
+                self._clock.callLater(0, self.report_due)
+            if may_take_any_slot(state, own_id):
+                self._open_in = state
         return state is self._open_in
 
     def _check(self, deadline: float) -> None:
@@ -111,7 +122,8 @@ class NonMemberGate:
     def _release(self, *, is_open: bool) -> None:
         delayed, now_ms = self._delayed, int(self._wall() * 1000)
         self._delayed, self._delayed_keys, self._timer = [], set(), None
-        responses = [each.apply(now_ms) if is_open else RETRY_LATER for each in delayed]
+        # A change that raises fails only its own request.
+        responses = [maybeDeferred(each.apply if is_open else lambda _: RETRY_LATER, now_ms) for each in delayed]
         self._dispatch()
         for each, response in zip(delayed, responses, strict=True):
-            each.response.callback(response)
+            response.chainDeferred(each.response)

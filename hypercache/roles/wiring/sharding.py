@@ -102,6 +102,7 @@ class ShardingWiring(DataPlane):
             boot=identity.boot,
             state=self._state,
             log=log,
+            was_member=bool(identity.cluster_id),
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure).replay
