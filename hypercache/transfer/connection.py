@@ -203,7 +203,8 @@ class Connection:
         if password is not None:
             self.call("AUTH", *([user] if user else []), password)
         elif str(greeting).startswith("NOAUTH"):
-            raise TransferError(f"{self.name} requires a password; write redis://USER:PASSWORD@{self.name}")
+            scheme = "rediss" if isinstance(self.socket, ssl.SSLSocket) else "redis"
+            raise TransferError(f"{self.name} requires a password; write {scheme}://USER:PASSWORD@{self.name}")
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

@@ -97,3 +97,13 @@ def test_a_wrong_port_gets_one_line_with_the_cause(run, line, cause):
     result = run(line)
     assert (result.exit_code, len(result.output.splitlines())) == (1, 1), result.output
     assert cause in result.output
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("url", "scheme"), [("{resp}", "redis"), ("rediss://{tls_resp} --ca {ca} --server-name cache.test", "rediss")]
+)
+def test_the_advice_on_a_missing_password_keeps_tls(run, url, scheme):
+    with patch("hypercache.transfer.connection.Connection._ping", return_value="NOAUTH Authentication required."):
+        assert f"write {scheme}://USER:PASSWORD@" in run(f"export - --url {url}").output
