@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import hiredis
@@ -156,7 +157,7 @@ class Pair:
         self.wait(complaint, seconds)
         return found[0]
 
-    def await_streaming(self, seconds: float = RECOVERY_SECONDS) -> None:
+    def await_streaming(self, seconds: float = RECOVERY_SECONDS, lag_max_ms: float = inf) -> None:
         """Wait until the clusters agree on their roles and are `in-sync`, and update `source` and `standby`."""
 
         def complaint() -> str:
@@ -167,7 +168,8 @@ class Pair:
                 self.source, self.standby = self.standby, self.source
             elif states != expected:
                 return f"changes are not streaming: {rows}"
-            return ""
+            # Messages of a slow link that has been repaired may still be in transit.
+            return f"the standby lags: {rows}" if any(row["lag-ms"] > lag_max_ms for each in rows for row in each) else ""
 
         self.wait(complaint, seconds)
         self.is_copying = False

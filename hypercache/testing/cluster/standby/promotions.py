@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.standby.stage import Stage
     from hypercache.testing.cluster.world import World
 
+_APPLY_SECONDS: Final = 0.05
+"""A real node that lags waits in a read. The model fails that read, so the reply to PROMOTE may precede the node's new role."""
+
 _PROMOTION_SECONDS: Final = 2.0
 """The longest time that a planned promotion may take without a fault."""
 
@@ -22,14 +25,14 @@ _FAULTS: Final = ClusterFaults(every=0.7, singly=True, crash=1.0, upgrade=1.0, r
 
 def planned_promotion(stage: Stage) -> None:
     """The clusters swap their roles quickly."""
-    stage.recover()
+    stage.recover(lag_max_ms=1000)
     new, began = stage.standby, stage.clock.seconds()
     _allow_writes(stage, new)
     stage.require(new, REMOTE, "PROMOTE", NAME)
     expect(stage.clock.seconds() - began < _PROMOTION_SECONDS, f"a promotion takes {stage.clock.seconds() - began:.2f} s")
     stage.source, stage.standby = new, stage.source
     _forbid_writes_at_standby(stage)
-    stage.await_writable(new, is_writable=True, seconds=0.0)
+    stage.await_writable(new, is_writable=True, seconds=_APPLY_SECONDS)
     stage.run_for(0.0, 1.0)
 
 
@@ -173,7 +176,7 @@ def _force(stage: Stage, while_split: Callable[[], None] = lambda: None) -> None
     stage.source, stage.standby, stage.is_copying = new, old, True
     if stage.accounts is not None and result["syncing-slots"]:
         stage.accounts.may_be_torn = True
-    stage.await_writable(new, is_writable=True, seconds=0.0)
+    stage.await_writable(new, is_writable=True, seconds=_APPLY_SECONDS)
     if ledger is not None:
         ledger.forced(new, result["complete-ms"])
     while_split()

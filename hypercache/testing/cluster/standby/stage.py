@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from hypercache.testing.cluster.standby.accounts import Accounts
@@ -49,13 +50,13 @@ class Stage(Pair):
         """Advance the clock by a random number of seconds."""
         self.run(self.random.uniform(shortest, longest))
 
-    def recover(self) -> None:
+    def recover(self, lag_max_ms: float = inf) -> None:
         """Repair all faults, and wait under load until changes are streaming."""
         self.link.heal()
         for world in self.worlds:
             self.restart(world)
         self.await_settled(*self.worlds)
-        self.await_streaming()
+        self.await_streaming(lag_max_ms=lag_max_ms)
 
     def resume(self, world: World) -> None:
         """Continue a held remote, and wait until changes are streaming."""
