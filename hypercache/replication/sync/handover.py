@@ -247,7 +247,8 @@ class Handover:
         ``pulled`` and ``records`` are the job's slots and the node's synced records when the timer started.
         """
         job, link = self._jobs.get(source), self._anti_entropy.replicator.link_to(source)
-        if link is not None and self._clock.seconds() < link.busy_until:
+        # A failover has its own timeout, and has added the old primary's other slots since this timer started.
+        if source in self._failover.pending or (link is not None and self._clock.seconds() < link.busy_until):
             self._start_timer(source, pulled)
             return
         # The old primary serves a pull within its rate limit, so that one pull can outlast the timer.
