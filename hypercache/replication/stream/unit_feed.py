@@ -61,6 +61,8 @@ class UnitFeed(Feed):
         # The unacknowledged units by position, except those of the compiled core, and the one that is partly sent.
         self._units: dict[int, OutgoingUnit] = {}
         self._sending: OutgoingUnit | None = None
+        # The position of the last empty unit, and that of the last unit with changes before it.
+        self._last_empty = (0, 0)
         # Units up to this position have failed, and their keys were queued again.
         self._failed_up_to = 0
         # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
@@ -84,8 +86,14 @@ class UnitFeed(Feed):
     @property
     def is_confirmed(self) -> bool:
         """Whether the member has acknowledged every change that was queued for it."""
-        is_acknowledged = self.window.last_sent in (0, self.window.last_confirmed)
+        is_acknowledged = self._last_with_changes <= self.window.last_confirmed
         return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self.floors.queued)
+
+    @property
+    def _last_with_changes(self) -> int:
+        """Like `SendWindow.last_sent`, but without empty units. A member that lacks only those is not behind in a failover."""
+        empty, before = self._last_empty
+        return before if self.window.last_sent == empty else self.window.last_sent
 
     @property
     def has_bulk(self) -> bool:
@@ -232,6 +240,8 @@ class UnitFeed(Feed):
             self._put_back(self._units.pop(position))
             self._fall_back()
             return
+        if not (unit.keys or unit.floors):
+            self._last_empty = position, self._last_with_changes
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
 
     def _fall_back(self) -> None:

@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.control.reconciler import Reconciler
+from hypercache.limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
@@ -115,6 +116,39 @@ def test_a_failover_waits_for_a_busy_replica_that_is_ahead() -> None:
     for arguments, response in withheld:
         maybeDeferred(answer, *arguments).chainDeferred(response)
     assert bank.balances(bank.successor()) == [70, 130, 100]
+
+
+def test_the_timeout_of_an_earlier_handover_does_not_cut_a_failover_short() -> None:
+    bank = Bank("on")
+    bank.world.log.transfer(bank.world.log.members[bank.world.log.leader], bank.third)
+    bank.run(1.0)
+    replication = bank.node(bank.second).sharding.replication
+    bank.pause(bank.first)
+    replication.groups.hold()
+    replication.groups.release(reclaim=True)
+    with patch.object(replication.failover, "_on_response"):
+        bank.run(HANDOVER_MAX_SECONDS + 0.1)
+        assert replication.failover.pending
+        assert replication.handover.waiting[slot_of(bank.accounts[0].encode())]
+
+
+def test_the_failure_of_an_idle_node_leaves_the_others_in_sync() -> None:
+    bank = Bank("off", size=5)
+    idle = next(number for number in bank.running() if number not in bank.replicas)
+    replicator = bank.node(idle).sharding.replication.replicator
+    bank.slow_down(0.1)
+    for number in replicator.peers:
+        # As at the end of a sync with each member.
+        bank.node(number).sharding.replication.inbound.by_node[idle].torn = True
+        replicator.confirm_in_sync(number)
+        bank.run(0.01)
+    bank.run(1.0)
+    bank.slow_down(0)
+    bank.kill(idle)
+    for _ in range(500):
+        bank.run(0.01)
+        assert all(bank.state.members[number].may_be_primary for number in bank.running())
+    assert not bank.state.members[idle].is_alive
 
 
 def test_a_restarted_primary_does_not_catch_up_before_its_failover() -> None:
