@@ -118,14 +118,19 @@ def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -
         suspected = node_id != view.node_id and _majority_suspects(state, view, node_id)
         if suspected and member.is_alive:
             reporters = state.format_nodes(*sorted(view.suspects[node_id]))
-            becomes = MemberState.LEAVING if leaves else MemberState.DOWN
-            return SetMemberState(node_id, becomes, f"suspected by {reporters}", member.state, gone=leaves)
+            return mark_down(member, f"suspected by {reporters}")
         may_return = _may_resume_leaving(state, member) if leaves else member.state is not MemberState.UP
         if not suspected and may_return and _serves(view, policy, member) and not _must_wait(state, view, policy, member):
             if _must_catch_up(state, member):
                 return MemberLevel(node_id, member.boot, level=False)
             return SetMemberState(node_id, MemberState.LEAVING if leaves else MemberState.UP, "heard", member.state)
     return None
+
+
+def mark_down(member: Member, reason: str) -> SetMemberState:
+    """Return the command that starts a member's failover."""
+    leaves = member.state is MemberState.LEAVING
+    return SetMemberState(member.node_id, MemberState.LEAVING if leaves else MemberState.DOWN, reason, member.state, gone=leaves)
 
 
 def _may_resume_leaving(state: ControlState, member: Member) -> bool:

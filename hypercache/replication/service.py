@@ -160,6 +160,11 @@ class Replication:
             ),
         ]
 
+    def withholding_changed(self) -> None:
+        """Apply a change in the results of `RingReplicator.withholds`."""
+        self.stale_writes.screen_all()
+        self.replicator.poke()
+
     def is_consistent_with(self, primary: int) -> bool:
         """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
         committed = self.replicator.ring.committed

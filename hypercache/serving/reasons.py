@@ -22,6 +22,8 @@ class Event(Enum):
     MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or no store needs a majority any more
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
+    MINORITY_WRITES_FOUND = "minority writes found"  # it has reconnected, and the members would merge its minority writes
+    MINORITY_WRITES_SETTLED = "minority writes settled"  # it has been failed over, no side had a majority, or it is cut off again
     LEADER_LOST = "leader lost"
     ELECTION_OVERDUE = "election overdue"  # it has had no leader for `READY_NO_LEADER_SECONDS`
     LEADER_FOUND = "leader found"
@@ -183,6 +185,13 @@ REJOINING: Final = Reason(
     cleared_by=(Event.REJOINED, Event.CONFIRMATION_FAILED),
     rules=(Rule(_HOLD, (Request.CONFIRMATION,), (*_ASYNC, StoreKind.NONE)), _NOT_READY),
 )
+MINORITY_WRITES: Final = Reason(
+    "minority writes",
+    "it has written keys of other nodes during a partition, and waits until those writes are merged or discarded",
+    set_by=(Event.MINORITY_WRITES_FOUND,),
+    cleared_by=(Event.MINORITY_WRITES_SETTLED,),
+    rules=(Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC),),
+)
 
 REASONS: Final = (
     FORKED,
@@ -196,5 +205,6 @@ REASONS: Final = (
     ELECTION_OVERDUE,
     VIEW_UNCONFIRMED,
     REJOINING,
+    MINORITY_WRITES,
 )
 """A refusal precedes a hold. Of several reasons with the same verdict, the first one here is reported."""

@@ -11,6 +11,7 @@ from hypercache.changes import message_builder
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
+from hypercache.cluster.fences.partition_fence import PartitionFence
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.late_requests import LateRequests
@@ -235,6 +236,11 @@ def wait_orders_failures_by_the_wall_clock() -> list[Any]:
 @mutant
 def scripts_write_without_a_majority() -> list[Any]:
     return [patch.object(CommandAdmission, "check_script_writes", lambda *given: None)]
+
+
+@mutant
+def minority_writes_are_merged() -> list[Any]:
+    return [patch.object(PartitionFence, "changed", lambda *given: None)]
 
 
 @mutant

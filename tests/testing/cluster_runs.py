@@ -72,6 +72,7 @@ SCENARIOS: Final = {
     incident("replicated_write"): ("writes_on_a_failed_node_count_as_lost",),
     incident("lost_write"): ("writes_on_a_failed_node_count_as_replicated",),
     incident("lock_in_partition"): ("scripts_write_without_a_majority",),
+    incident("short_partition"): ("minority_writes_are_merged",),
     incident("cut_link"): ("a_command_runs_after_a_gap_in_its_link",),
     incident("frozen_receiver"): ("a_resumed_node_proposes_old_commands",),
     incident("proxy_in_partition"): ("a_proxy_stays_with_a_node_that_is_cut_off",),

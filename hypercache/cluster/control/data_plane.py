@@ -28,6 +28,10 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
+    def must_fail_over(self) -> bool | None:
+        """Return whether the node must be marked down because of its writes during a partition; None until that is known."""
+        return False
+
     def unsaved_since(self) -> int:
         """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
         return 0

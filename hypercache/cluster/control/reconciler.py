@@ -38,7 +38,7 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.feature_level import loses_features
 from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL
-from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
+from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, mark_down, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
@@ -291,14 +291,18 @@ class Reconciler:
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: its address for Redis Cluster clients and its zone, which must precede its slots; its configured weight and
-        sharding; its store plug-ins; that it may have any slot; that it has closed its clients, if it is leaving; whether it is in
-        sync; the failovers that it confirms; and the age of its snapshot.
+        In order: that it must be failed over; its address for Redis Cluster clients and its zone, which must precede its slots; its
+        configured weight and sharding; its store plug-ins; that it may have any slot; that it has closed its clients, if it is
+        leaving; whether it is in sync; the failovers that it confirms; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
         if known is None or known.boot != own.boot or not known.may_vote or known.state is MemberState.REJOINING:
             return None
+        must_fail_over = self._data.must_fail_over()
+        if must_fail_over is not False:
+            # It must not step down instead: a handover would merge its writes.
+            return mark_down(known, "it was cut off from the majority") if must_fail_over else None
         # An earlier release would ignore the zone, and so lack it after its upgrade.
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None
         if own.cluster_client_address not in (None, known.cluster_client_address) or zone is not None:

@@ -50,7 +50,7 @@ class InboundStream:
         boot: the member's boot number when it sent the last unit.
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
-        screened: whether each unit must be checked for stale writes, because the member has failed.
+        screened: whether each unit must be checked (`hypercache.replication.sync.stale_writes`).
         torn: whether this node may have a part of a transaction, because changes have arrived outside a unit since the last one.
     """
 

@@ -34,6 +34,7 @@ class PeerFeed:
         schedule_flush: schedules a send by the replicator.
         settled: called with the feed after each success response, which may have opened the window.
         now_ms: returns Unix milliseconds.
+        withholds: returns whether the member must get no changes for now.
 
     Attributes:
         link: the link to the member; None while it is offline.
@@ -49,6 +50,7 @@ class PeerFeed:
         schedule_flush: Callable[[], None],
         settled: Callable[[Feed], None],
         now_ms: Callable[[], int],
+        withholds: Callable[[], bool] = bool,
     ) -> None:
         self.node_id = node_id
         self.feed = feed
@@ -58,14 +60,20 @@ class PeerFeed:
         self._schedule_flush = schedule_flush
         self._settled = settled
         self._now_ms = now_ms
+        self._withholds = withholds
         # None if there is no background traffic, or the link cannot open a stream.
         self._stream: Stream | None = None
         self._without_stream = False
 
     @property
+    def is_withheld(self) -> bool:
+        """Whether the member's changes are queued as if it were offline. Those of a base peer never are."""
+        return self._withholds() and self.feed.extended
+
+    @property
     def usable(self) -> bool:
-        """Whether the link can accept data now."""
-        return self.link is not None and self.link.usable and self.link.writable
+        """Whether changes can be sent now."""
+        return self.link is not None and self.link.usable and self.link.writable and not self.is_withheld
 
     def follow(self, link: PeerLink) -> None:
         """Start sending over a link."""
@@ -153,7 +161,7 @@ class PeerFeed:
         """Whether the compiled core can send changes to this member."""
         link, feed = self.link, self.feed
         is_direct = link is not None and link.conn is not None and not link.factory.settings.batch.delay
-        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady
+        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady and not self.is_withheld
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:

@@ -116,6 +116,7 @@ class RingReplicator(Sink):
         lost_at: the same by member.
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
+        withholds: returns whether this node exchanges no data with a member for now (`hypercache.cluster.fences.partition_fence`).
     """
 
     def __init__(
@@ -138,6 +139,7 @@ class RingReplicator(Sink):
         self.on_link_lost: Listeners[[int]] = Listeners()
         self.unlinked: Listeners[[int]] = Listeners()
         self.resyncs: dict[int, set[Resync]] = {}
+        self.withholds: Callable[[int], bool] = lambda node_id: False
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock
@@ -328,7 +330,7 @@ class RingReplicator(Sink):
         return {
             node_id: peer.feed
             for node_id, peer in self._peers.items()
-            if peer.link is not None and node_id in live and isinstance(peer.feed, UnitFeed)
+            if peer.link is not None and node_id in live and isinstance(peer.feed, UnitFeed) and not peer.is_withheld
         }
 
     def flush(self) -> Deferred[None]:
@@ -675,7 +677,15 @@ class RingReplicator(Sink):
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
         feed = self._new_feed(extended, _RingMember(self, self._keyspace, node_id, extended=extended))
         flush, settled = partial(self._poke_for, node_id), partial(self._settled, node_id)
-        return PeerFeed(node_id, feed, self, schedule_flush=flush, settled=settled, now_ms=self._now_ms)
+        return PeerFeed(
+            node_id,
+            feed,
+            self,
+            schedule_flush=flush,
+            settled=settled,
+            now_ms=self._now_ms,
+            withholds=lambda: self.withholds(node_id),
+        )
 
     def _settled(self, node_id: int, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""

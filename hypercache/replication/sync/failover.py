@@ -250,6 +250,8 @@ class Failover:
         """Send a replica what it lacks of a failed member's changes, then respond. ``version`` is the replica's ring version."""
         if version > self._committed.version:
             return GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet")
+        if self._replicator.withholds(peer):
+            return GenericError(ErrorCode.STALE_RING, 0, "this node was cut off, and may have changes that must be discarded")
         failed = self.failed.get(request.node_id)
         if failed is None:
             return FailoverResponse(0, True, False)

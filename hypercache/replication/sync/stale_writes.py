@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.replication.sync.failover import Failover
     from hypercache.replication.sync.recorded_failovers import RecordedFailovers
-    from hypercache.ring import View
     from hypercache.store import Keyspace, Store
     from hypercache.wire.messages import ReplicateData
 
@@ -75,16 +74,17 @@ class StaleWrites:
         # By member, the link on which it has pulled slots with a ring no newer than this node's. Without that proof, this node's
         # ring may be outdated and the member's writes valid.
         self._pulling: dict[int, PeerLink] = {}
-        replicator.ring.changed.subscribe(self._ring_changed)
+        replicator.ring.changed.subscribe(lambda old, new: self.screen_all())
 
-    def _ring_changed(self, old: View, new: View) -> None:
+    def screen_all(self) -> None:
+        """Determine again whose units the compiled core may apply."""
         for node_id in self._inbound.by_node:
             self._screen(node_id)
 
     def _screen(self, node_id: int) -> bool:
-        """Keep the compiled core from applying a member's units while it counts as failed. Returns whether it does."""
+        """Keep the compiled core from applying a member's units while they may be refused. Returns whether it counts as failed."""
         has_failed = node_id in self._failover.failed or node_id in self._recorded.records
-        self._inbound.by_node[node_id].screened = has_failed
+        self._inbound.by_node[node_id].screened = has_failed or self._replicator.withholds(node_id)
         return has_failed
 
     def on_pull(self, link: PeerLink, version: int | None) -> None:
@@ -97,9 +97,10 @@ class StaleWrites:
     def is_unannounced(self, link: PeerLink) -> bool:
         """Return True if this node cannot judge a member's writes yet.
 
-        The member has restarted, but is still a primary in this node's ring; or this node has restarted since the failover.
+        The member has restarted, but is still a primary in this node's ring; or this node has restarted since the failover; or it
+        has minority writes, among which its clients would see parts of the member's transactions.
         """
-        if self._recorded.holds_back(link.node_id):
+        if self._recorded.holds_back(link.node_id) or self._replicator.withholds(link.node_id):
             return True
         committed = self._replicator.ring.committed
         is_live = link.node_id in committed.live and committed.own_id in committed.live
@@ -163,7 +164,7 @@ class StaleWrites:
         """Return True if a later version of a key from a failed node must be discarded rather than merged."""
         count, slot = self._replicator.replicas_of(store), slot_of(key)
         committed = self._replicator.ring.committed.of(store.name)
-        if store.conflict_resolver is not None or store.backing is not None:
+        if merges_all_writes(store):
             return False
         failed, record = self._failover.failed.get(origin), self._recorded.records.get(origin)
         if failed is not None and committed.own_id in failed.view.of(store.name).holders(slot, count):
@@ -180,6 +181,11 @@ class StaleWrites:
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
         return link.node_id != origin or (link.boot != boot and not is_pair)
+
+
+def merges_all_writes(store: Store) -> bool:
+    """Return True if a store has a conflict resolver or a storage tier, so that none of its writes is stale."""
+    return store.conflict_resolver is not None or store.backing is not None
 
 
 def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:

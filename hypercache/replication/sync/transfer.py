@@ -94,12 +94,13 @@ class RecordTransfer:
     def _send(self) -> int:
         """Send the next message."""
         self._queued = False
-        link = self._anti_entropy.replicator.link_to(self._node_id)
+        replicator = self._anti_entropy.replicator
+        link = replicator.link_to(self._node_id)
         store = self._anti_entropy.keyspace.stores.get(self._store)
         if self._over:
             return 0
         upcoming = islice(self._keys, ANTI_ENTROPY_SLICE_COUNT)
-        if link is None or store is None or self._anti_entropy.replicator.is_half_written(store, upcoming):
+        if link is None or store is None or replicator.withholds(self._node_id) or replicator.is_half_written(store, upcoming):
             self._finish(complete=False)
             return 0
         max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)

@@ -165,6 +165,7 @@ class RoutingWiring:
         """Stop the fences."""
         self.fence.stop()
         self.reply_fence.stop()
+        self._sharding.partition_fence.stop()
 
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps

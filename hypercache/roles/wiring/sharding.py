@@ -9,6 +9,7 @@ from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.fences.gates import gate_slots
+from hypercache.cluster.fences.partition_fence import PartitionFence
 from hypercache.cluster.fences.probes import Probes
 from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster_state.machine import ControlMachine
@@ -124,6 +125,9 @@ class ShardingWiring(DataPlane):
             replay=replay,
         )
         gate_slots(self.serving, self.ring, self.handover)
+        self.partition_fence = PartitionFence(
+            self.serving, self.ring, self.replication, self._state, clock=reactor, check_stall=lambda: keyspace.before_advance()
+        )
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 
     def _state(self) -> ControlState:
@@ -141,12 +145,13 @@ class ShardingWiring(DataPlane):
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
         self.replication.non_members.report_due.subscribe(control.report_fitness)
+        self.partition_fence.report_due.subscribe(control.report_fitness)
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
         renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=self.links.link_to, seconds=seconds)
         self.quorum.renew_lease.subscribe(renewer.renew_if_due)
-        cluster_port.add_handler(*quorum_handlers(self.quorum, service))
+        cluster_port.add_handler(self.partition_fence.handler(), *quorum_handlers(self.quorum, service))
         cluster_port.watch_links(self.clock_skew)
 
     def applied(self, before: ControlState, after: ControlState) -> None:
@@ -219,6 +224,10 @@ class ShardingWiring(DataPlane):
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
         return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
+
+    def must_fail_over(self) -> bool | None:
+        """Return whether this node must be marked down because of its writes during a partition; None until that is known."""
+        return self.partition_fence.must_fail_over()
 
     def unsaved_since(self) -> int:
         """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""

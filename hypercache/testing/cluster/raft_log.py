@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 CLUSTER_ID: Final = 1
 EPOCH_SECONDS: Final = 1_800_000_000.0
 _POLL_INTERVAL_SECONDS: Final = 0.25
-_ELECTION_SECONDS: Final = (0.75, 2.0)
+ELECTION_SECONDS: Final = (0.75, 2.0)
 _LATENCY_SECONDS: Final = (0.001, 0.01)
 _TIMEOUT_SECONDS: Final = 3.0
 _SNAPSHOT_LAG_COUNT: Final = 8
@@ -177,6 +177,7 @@ class SimulatedLog:
         self.ahead = 0.0  # the offset of those times from the true time, in seconds
         self.term = 1  # the current term
         self.leader = 0  # 0 for none
+        self.election_seconds = ELECTION_SECONDS  # the range of the time that an election takes
         self.is_scripted = False  # whether a fault script has taken the place of the reconcilers
         self.deposed_leader = 0  # a node that wrongly believes that it leads; 0 for none
         self.configuration = Configuration()  # the members, as of ``configuration_index``
@@ -400,7 +401,7 @@ class SimulatedLog:
     def _elect(self) -> None:
         now = self._clock.seconds()
         if self._vacant_since is None:
-            self._vacant_since, self._timeout = now, self._random.uniform(*_ELECTION_SECONDS)
+            self._vacant_since, self._timeout = now, self._random.uniform(*self.election_seconds)
         able = [node for node in self.configuration.voters if node in self.members and self._has_majority(node)]
         if able and now - self._vacant_since >= self._timeout:
             self._begin_term(self._random.choice(able))

@@ -71,6 +71,24 @@ class FailoverResponse(Message, frozen=True, gc=False):
     supplied: bool  # the requester now has all changes that the responder has
 
 
+class PartitionRequest(Message, frozen=True, gc=False):
+    """Asks a member on which side of a partition it was, from feature level 5 on; answered by PartitionResponse."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x2C, 0x2D, True
+    PARTS = (u64("age_ms"),)
+    age_ms: int  # how long ago the sender was cut off from the majority
+
+
+class PartitionResponse(Message, frozen=True, gc=False):
+    """Response to PartitionRequest."""
+
+    TYPE = 0x2D
+    PARTS = (u64("ring_version"), flag("is_cut_off"), flag("had_majority"))
+    ring_version: int
+    is_cut_off: bool  # the responder is cut off now
+    had_majority: bool  # it has not been cut off, stalled or restarted in that time
+
+
 class FeedRequest(Message, frozen=True, gc=False):
     """Asks a member for the next page of an outbound feed, from feature level 5 on; answered by FeedResponse."""
 

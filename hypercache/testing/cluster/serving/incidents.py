@@ -15,6 +15,7 @@ from hypercache.levels import ASYNC, QUORUM, RAFT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.testing.cluster.episodes import Episodes, long_script
 from hypercache.testing.cluster.faults import CLOCK_STEPS_SECONDS, ROUND_TRIP_SECONDS
+from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
 from hypercache.testing.cluster.serving.client import PersistentClient
 from hypercache.testing.raft.invariants import InvariantError
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 INCIDENTS: Final = (
     *("pooled_wait", "slow_link", "replicated_write", "lost_write", "lock_in_partition", "proxy_in_partition"),
     *("frozen_receiver", "cut_link", "writes_before_script", "subscribe_after_freeze", "clock_step"),
-    *("stop_of_leader", "expiry_in_restart"),
+    *("stop_of_leader", "expiry_in_restart", "short_partition"),
 )
 
 _SHARDED: Final = "sharded"
@@ -47,6 +48,7 @@ _LOCK: Final = b"if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end redis.c
 _RECOVERY_SECONDS: Final = 10.0
 """Time within which a command that is repeated must succeed."""
 
+_SLOW_ELECTION_SECONDS: Final = (3.0, 5.0)
 _RETRY_SECONDS: Final = 0.2
 _WAIT_ATTEMPTS: Final = 4
 
@@ -166,6 +168,24 @@ class Incidents(Episodes):
             replies = [self._ask_once(proxy, RAFT, b"SET", self._key(), b"1") for _ in range(3)]
             self._require(replies == [b"OK"] * 3, f"the replies to SET are {replies}")
             self._recover()
+
+    def _short_partition(self) -> None:
+        """The majority's transaction wins, even if the partition heals before the other side is marked down."""
+        world, victim = self._world, self._world.hosts[self._world.log.leader]
+        tag = next(each for each in iter(self._key, None) if self._primary(_SHARDED, each) is not victim)
+        first, second, third = keys = [tag + b"%d" % number for number in range(3)]
+        self._describe(f"{victim.name} is cut off")
+        world.log.election_seconds = _SLOW_ELECTION_SECONDS
+        self._fail(victim, "partition")
+        self._insist(self._primary(_SHARDED, tag), _SHARDED, b"MSET", first, b"1", second, b"1")
+        self._insist(victim, _SHARDED, b"MSET", second, b"2", third, b"2")
+        world.clock.advance(self._random.uniform(0.0, 2.0))
+        world.log.election_seconds = ELECTION_SECONDS
+        world.wires.heal()
+        self._wait(lambda: bool(world.log.leader), "there is no leader")
+        self._recover()
+        values = self._insist(self._node(), _SHARDED, b"MGET", *keys)
+        self._require(values == [b"1", b"1", None], f"the majority wrote 1 and the minority 2, and MGET replies {values}")
 
     def _stop_of_leader(self) -> None:
         """The clients of a proxy get no error from a raft store while its leader stops gracefully."""

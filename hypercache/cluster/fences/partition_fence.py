@@ -1,0 +1,216 @@
+"""Keeps the transactions of a node that was cut off from being merged with those of the majority (consistency.md, rule 21).
+
+Such a node serves the slots of the nodes that it suspects. Its writes to keys with a hash tag in those slots are *minority writes*.
+They are discarded as stale writes, but only by members that know of its failover, and a partition can heal before there is one.
+
+So from its first minority write, a node exchanges no data with a member until a PartitionResponse shows one of these:
+
+- The member is cut off too. It gets the changes, and then has minority writes itself.
+- The member has applied the node's failover. If it has had a majority all along, the node proposes that failover.
+- A majority of the voters were cut off, stalled or restarted meanwhile. No side can claim to be the majority, so all are merged.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from twisted.logger import Logger
+
+from hypercache.changes.dispatcher import Sink
+from hypercache.errors import HyperCacheError
+from hypercache.levels import ASYNC
+from hypercache.listeners import Listeners
+from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.replication.sync.handlers import SyncHandler
+from hypercache.replication.sync.stale_writes import merges_all_writes
+from hypercache.serving import Event
+from hypercache.serving.reasons import CUT_OFF
+from hypercache.slots import has_hash_tag, slot_of
+from hypercache.wire.messages import PartitionRequest, PartitionResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hypercache.changes.outbox import Change
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.errors import RequestError
+    from hypercache.net.peers.factory import PeerContext
+    from hypercache.replication.ring_view import RingView
+    from hypercache.replication.service import Replication
+    from hypercache.ring import View
+    from hypercache.serving import Serving
+    from hypercache.store import Store
+    from hypercache.wire import Message
+
+_log = Logger()
+_FEATURE_LEVEL: Final = 5
+_CHECK_SECONDS: Final = 0.05
+
+
+class PartitionFence(Sink):
+    """Finds this node's minority writes, and withholds its changes until their fate is known.
+
+    ``check_stall`` reports a stall to ``serving`` if one has just ended.
+
+    Attributes:
+        report_due: notified when `must_fail_over` becomes true.
+    """
+
+    def __init__(
+        self,
+        serving: Serving,
+        ring: RingView,
+        replication: Replication,
+        state: Callable[[], ControlState],
+        *,
+        clock: IReactorTime,
+        check_stall: Callable[[], None],
+    ) -> None:
+        self.report_due: Listeners[[]] = Listeners()
+        self._serving = serving
+        self._ring = ring
+        self._replication = replication
+        self._replicator = replication.replicator
+        self._state = state
+        self._clock = clock
+        self._check_stall = check_stall
+        self._started_at: float = clock.seconds()
+        self._cut_off_at = self._started_at  # when the partition of the first minority write began
+        self._is_watching = False  # whether the last partition can have minority writes
+        self._has_lost = False  # whether a member has had a majority since then
+        self._has_failed_over = False
+        self._interrupted: set[int] = set()  # the members that have not had a majority all along
+        self._released: set[int] = set()  # the members that get the changes again
+        self._requests: dict[int, int] = {}  # by member, the number of the request in flight
+        self._periodic = PeriodicTask(self._check, clock)  # runs while there are minority writes
+        self._replicator.withholds = self._withholds
+        ring.committed_changed.subscribe(self._committed_changed)
+        serving.changed.subscribe(self._on_event)
+
+    def handler(self) -> SyncHandler:
+        """Return the handler of PartitionRequest."""
+        return SyncHandler(PartitionRequest, self._respond)
+
+    def stop(self) -> None:
+        """Stop asking the members."""
+        self._periodic.stop()
+
+    def must_fail_over(self) -> bool | None:
+        """Return whether this node must be marked down, so that its minority writes are discarded; None until that is known."""
+        return (self._has_lost or None) if self._is_undecided() else False
+
+    # Finding minority writes
+
+    def _on_event(self, event: Event) -> None:
+        if event is Event.CUT_OFF:
+            self._on_cut_off()
+        elif event is Event.RECONNECTED:
+            self._requests.clear()
+            # A suspended script reports its writes when it ends.
+            self._replicator.progress.wait(lambda: not self._replication.changes.script_suspended(), self._stop_watching)
+            if self._periodic.running:
+                self._check()
+
+    def _on_cut_off(self) -> None:
+        if not self._periodic.running:
+            self._cut_off_at, self._interrupted = self._clock.seconds(), set()
+        self._has_lost = self._has_failed_over = False
+        self._released.clear()
+        self._requests.clear()
+        self._replication.withholding_changed()
+        self._is_watching = (
+            self._serving.serves_alone and self._ring.needs_majority and self._state().feature_level >= _FEATURE_LEVEL
+        )
+        if self._is_watching:
+            self._replication.changes.add(self, received=False)
+
+    def _stop_watching(self) -> None:
+        if not self._serving.is_set(CUT_OFF):
+            self._replication.changes.remove(self)
+
+    def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
+        """Look for a minority write (`Sink`). The replicator sends these changes only at the end of the iteration."""
+        if self._periodic.running or store.level != ASYNC or merges_all_writes(store):
+            return
+        primaries = self._ring.committed.of(store.name).primaries_by(self._replicator.replicas_of(store))
+        if any(has_hash_tag(key) and primaries[slot_of(key)] != self._ring.own_id for key in (*whole, *deadlines)):
+            self._begin()
+
+    def _begin(self) -> None:
+        if not self._periodic.running:
+            self._periodic.start(_CHECK_SECONDS, now=False)
+            self._replication.withholding_changed()
+
+    def _withholds(self, node_id: int) -> bool:
+        # The successor's changes would mix with the unreplicated ones in this node's own slots, which it still serves.
+        is_suspected = self._is_watching and node_id in self._ring.suspects
+        return (is_suspected or self._periodic.running) and node_id not in self._released
+
+    # Deciding on them
+
+    def _is_undecided(self) -> bool:
+        """Return True if this node has minority writes, and the members would still merge them."""
+        return self._periodic.running and self._is_in_sync() and not self._has_failed_over
+
+    def _is_in_sync(self) -> bool:
+        return self._ring.own_id in self._ring.committed.live
+
+    def _committed_changed(self, old: View, new: View) -> None:
+        # A node with the only copy can be back before any member has responded.
+        self._has_failed_over |= self._has_lost and not self._is_in_sync()
+
+    def _check(self) -> None:
+        is_cut_off, voters = self._serving.is_set(CUT_OFF), set(self._state().voters)
+        had_no_majority = not self._has_lost and 2 * len(voters & {self._ring.own_id, *self._interrupted}) > len(voters)
+        # A node that is in sync again has replaced its stale writes.
+        if not is_cut_off and self._is_in_sync() and (self._has_failed_over or had_no_majority):
+            self._periodic.stop()
+            self._replication.withholding_changed()
+        must_wait = self._is_undecided() and not is_cut_off
+        self._serving.record(Event.MINORITY_WRITES_FOUND if must_wait else Event.MINORITY_WRITES_SETTLED, self._clock.seconds())
+        if not self.must_fail_over():
+            self._ask_members()
+
+    def _ask_members(self) -> None:
+        request = PartitionRequest(int((self._clock.seconds() - self._cut_off_at) * 1000))
+        for node_id, peer in self._replicator.peers.items():
+            if peer.link is not None and peer.is_withheld and node_id not in self._requests:
+                with suppress(HyperCacheError):
+                    self._requests[node_id] = peer.link.ask(request, partial(self._on_response, node_id))
+
+    def _on_response(self, node_id: int, number: int, response: Message | RequestError) -> None:
+        if self._requests.get(node_id) != number:
+            return
+        del self._requests[node_id]
+        if not (isinstance(response, PartitionResponse) and self._periodic.running):
+            return
+        if not response.had_majority:
+            self._interrupted.add(node_id)
+        # A member on this side of the partition may not have noticed it yet.
+        is_current = response.ring_version == self._ring.committed.version and not self._serving.is_set(CUT_OFF)
+        if response.is_cut_off:
+            self._release(node_id)
+        elif is_current and not self._is_in_sync():
+            self._has_failed_over = True
+            self._release(node_id)
+        elif is_current and response.had_majority and self.must_fail_over() is None:
+            _log.warn("the majority has served its slots while this node was cut off; writes here to keys with a hash tag are lost")
+            self._has_lost = True
+            self.report_due()
+
+    def _release(self, node_id: int) -> None:
+        self._released.add(node_id)
+        self._replication.withholding_changed()
+
+    def _respond(self, context: PeerContext, request: PartitionRequest) -> PartitionResponse:
+        self._check_stall()
+        is_cut_off = self._serving.is_set(CUT_OFF)
+        if is_cut_off:
+            self._begin()
+        interrupted_at = max(self._started_at, self._serving.last(Event.RECONNECTED, Event.STALLED))
+        had_majority = not is_cut_off and interrupted_at < self._clock.seconds() - request.age_ms / 1000
+        return PartitionResponse(self._ring.committed.version, is_cut_off, had_majority)

@@ -1,0 +1,315 @@
+"""Partitions that heal before the majority has marked the other side down (consistency.md, rule 21)."""
+
+from __future__ import annotations
+
+from itertools import count
+from unittest.mock import Mock, patch
+
+import pytest
+
+from hypercache.cluster_state.commands import MemberLevel
+from hypercache.slots import slot_of
+from hypercache.testing.cluster.episodes import long_script
+from hypercache.wire.messages import PartitionRequest
+from tests.harness.simulated import SimulatedCluster
+
+pytestmark = pytest.mark.deterministic
+
+MAJORITY = [b"majority", b"majority", None]
+MERGED = [b"majority", b"minority", b"minority"]
+
+
+def started(size=3, *settings):
+    cluster = SimulatedCluster(size, "resp.databases=1", "cluster.sharding=on", *settings)
+    cluster.world.log.election_seconds = 4.0, 4.1
+    cluster.run(2.0)
+    return cluster
+
+
+def keys_of(cluster, *holders):
+    """Return three keys of a slot whose replica list begins with these nodes."""
+    lists = cluster.node(1).sharding.ring.committed.table.lists
+    tag = next(tag for each in count() if lists[slot_of(tag := b"%d" % each)][: len(holders)] == holders)
+    return [b"{%b}%d" % (tag, number) for number in range(3)]
+
+
+def is_cut_off(cluster, number):
+    return bool(cluster.node(number).sharding.ring.suspects)
+
+
+def cut_off(cluster, *minority):
+    """Separate some nodes from the others. They include the leader, so that the others have to wait for an election."""
+    cluster.partition(minority, [each for each in cluster.world.hosts if each not in minority])
+    cluster.wait(lambda: all(is_cut_off(cluster, each) for each in minority))
+
+
+def write_on_both_sides(cluster, keys, majority):
+    assert cluster.ask(majority, "MSET", keys[0], "majority", keys[1], "majority") == b"OK"
+    cluster.run(0.01)
+    assert cluster.ask(1, "MSET", keys[1], "minority", keys[2], "minority") == b"OK"
+
+
+def heal_in_time(cluster):
+    assert all(member.may_be_primary for member in cluster.state.members.values())
+    cluster.heal()
+
+
+def copies(cluster, keys):
+    """Let the cluster settle, and return what each replica of the keys has."""
+    cluster.run(10.0)
+    assert all(member.may_be_primary for member in cluster.state.members.values())
+    assert all(cluster.node(each).sharding.serving.texts() == {} for each in cluster.running())
+    assert not any(peer.is_withheld for each in cluster.running() for peer in peers_of(cluster, each).values())
+    holders = cluster.node(1).sharding.ring.committed.holders(slot_of(keys[0]), 3)
+    records = [map(cluster.node(each).keyspace.stores["default"].record, keys) for each in holders]
+    return [[record and record.value for record in each] for each in records]
+
+
+def peers_of(cluster, number):
+    return cluster.node(number).sharding.replication.replicator.peers
+
+
+def failovers(cluster):
+    """Return a list that gets the id of each node that fails over from now on."""
+    failed = []
+    cluster.node(3).sharding.replication.failover.finished.append(lambda node_id, in_sync: failed.append(node_id))
+    return failed
+
+
+@pytest.mark.parametrize("links", ["stay", "are reset"])
+@pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
+def test_the_transaction_of_the_majority_wins(links, outbox):
+    cluster = started(3, f"replication.outbox={outbox}")
+    keys, plain, failed = keys_of(cluster, 2), cluster.key_of(2), failovers(cluster)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    assert cluster.ask(1, "SET", plain, "merged") == b"OK"
+    for other in (2, 3) if links == "are reset" else ():
+        cluster.world.wires.reset(1, other)
+    heal_in_time(cluster)
+    assert copies(cluster, keys) == [MAJORITY] * 3
+    assert cluster.ask(3, "GET", plain) == b"merged"
+    assert failed == [1]
+
+
+def test_a_node_shows_none_of_its_successors_writes_among_its_own():
+    cluster = started()
+    keys = keys_of(cluster, 1)
+    cut_off(cluster, 1)
+    cluster.wait(lambda: not cluster.state.members[1].is_alive)
+    cluster.run(0.5)
+    write_on_both_sides(cluster, keys, 2)
+    cluster.heal()
+    cluster.world.log.lagging.add(1)
+    # Its links are back before it has noticed that.
+    with patch.object(cluster.node(1).sharding, "suspects_changed"):
+        cluster.wait(lambda: peers_of(cluster, 1)[2].link)
+        cluster.run(1.0)
+        assert cluster.ask(1, "MGET", *keys) == [None, b"minority", b"minority"]
+    cluster.world.log.lagging.clear()
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_no_reader_sees_parts_of_both_transactions():
+    cluster = started()
+    keys = keys_of(cluster, 2)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    clients = [cluster.client(number) for number in (1, 2, 3, 1, 2, 3)]
+    for client in clients[3:]:
+        assert client.ask("READONLY") == b"OK"
+    for _ in range(250):
+        for client in clients:
+            client.send("MGET", *keys)
+        cluster.run(0.02)
+    seen = [{tuple(each) for each in client.replies} for client in clients]
+    assert seen == [{tuple(MAJORITY), (None, b"minority", b"minority")}, {tuple(MAJORITY)}, {tuple(MAJORITY)}] * 2
+
+
+def test_a_write_after_the_partition_waits_for_the_failover_and_is_kept():
+    cluster = started(3, "cluster.forward_timeout=20")
+    keys, own = keys_of(cluster, 2), keys_of(cluster, 1)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    cluster.wait(lambda: not is_cut_off(cluster, 1))
+    assert "minority writes" in cluster.node(1).sharding.serving.texts()
+    assert cluster.ask(1, "MSET", own[0], "later", own[1], "later") == b"OK"
+    assert copies(cluster, own) == [[b"later", b"later", None]] * 3
+
+
+def test_a_member_that_learns_of_the_failover_late_gets_no_minority_writes():
+    cluster = started(5)
+    keys = keys_of(cluster, 2, 1, 4)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    cluster.wait(lambda: cluster.world.log.leader and cluster.node(1).sharding.must_fail_over(), step=0.001)
+    late = 4 if cluster.world.log.leader == 2 else 2
+    cluster.world.log.lagging.add(late)
+    cluster.run(1.0)
+    assert 1 in cluster.node(late).sharding.ring.committed.live
+    cluster.world.log.lagging.clear()
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_two_nodes_of_five_replicate_to_each_other_and_both_lose():
+    cluster = started(5)
+    keys, failed = keys_of(cluster, 3, 1, 2), failovers(cluster)
+    cut_off(cluster, 1, 2)
+    write_on_both_sides(cluster, keys, 3)
+    cluster.run(0.3)
+    assert cluster.node(2).keyspace.stores["default"].record(keys[2]).value == b"minority"
+    heal_in_time(cluster)
+    assert copies(cluster, keys) == [MAJORITY] * 3
+    assert sorted(failed) == [1, 2]
+
+
+def test_the_second_node_of_a_minority_takes_no_part_in_the_failover_of_the_first():
+    cluster = started(5)
+    keys = keys_of(cluster, 3, 1, 2)
+    cut_off(cluster, 1, 2)
+    write_on_both_sides(cluster, keys, 3)
+    cluster.run(0.3)
+    heal_in_time(cluster)
+    with patch.object(cluster.node(2).sharding.partition_fence, "_ask_members"):
+        cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.001)
+        cluster.run(1.5)
+        assert all(cluster.state.members[each].may_be_primary for each in (3, 4, 5))
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_a_node_does_not_step_down_while_its_writes_may_have_to_be_discarded():
+    cluster = started()
+    keys, sharding = keys_of(cluster, 2), cluster.node(1).sharding
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    with patch.object(sharding.partition_fence, "_ask_members"), patch.object(sharding, "is_fit", bool):
+        cluster.wait(lambda: cluster.world.log.leader)
+        cluster.run(1.0)
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_a_script_that_outlasts_the_partition_loses_too():
+    cluster = started()
+    keys = keys_of(cluster, 2)
+    cut_off(cluster, 1)
+    assert cluster.ask(2, "MSET", keys[0], "majority", keys[1], "majority") == b"OK"
+    replies = cluster.send(1, *long_script(keys[1:], b"minority", 0.9))
+    cluster.run(0.05)
+    heal_in_time(cluster)
+    cluster.wait(lambda: not is_cut_off(cluster, 1))
+    assert not replies
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_one_member_that_has_had_a_majority_outweighs_one_that_has_stalled():
+    cluster = started()
+    keys = keys_of(cluster, 2)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    cluster.pause(3)
+    cluster.run(1.2)
+    cluster.resume(3)
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_a_member_notices_its_stall_before_it_responds():
+    cluster = started()
+    handler = cluster.node(2).sharding.partition_fence.handler()
+    assert handler.handle(Mock(), PartitionRequest(1000)).had_majority
+    cluster.pause(2)
+    cluster.run(2.0)
+    assert not handler.handle(Mock(), PartitionRequest(1000)).had_majority
+
+
+def test_a_node_that_is_the_last_one_in_sync_fails_over_only_once():
+    cluster = started()
+    keys = keys_of(cluster, 2)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    fence = cluster.node(1).sharding.partition_fence
+    cluster.wait(fence.must_fail_over)
+    with patch.object(fence, "_ask_members"):
+        for number in (2, 3):
+            cluster.world.log.append(MemberLevel(number, 1, level=False))
+        cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.001)
+        cluster.run(2.0)
+        version = cluster.state.ring_version
+        cluster.run(2.0)
+        assert cluster.state.ring_version == version
+
+
+def test_a_member_that_notices_the_outage_late_is_no_majority():
+    cluster = started(5, "cluster.relay=false")
+    keys = keys_of(cluster, 3, 1, 2)
+    cluster.partition([1], [3, 4, 5])
+    cluster.wait(lambda: is_cut_off(cluster, 1))
+    write_on_both_sides(cluster, keys, 3)
+    cluster.run(0.3)
+    cluster.kill(3, 4, 5, durable=True)
+    cluster.run(4.0)
+    cluster.heal()
+    cluster.start(3, 4, 5)
+    was_live = []
+    cluster.node(1).sharding.ring.committed_changed.subscribe(lambda old, new: was_live.append(1 in new.live))
+    assert copies(cluster, keys) == [MERGED] * 3
+    assert set(was_live) == {True}
+
+
+def test_a_node_that_reaches_both_sides_gets_no_minority_writes():
+    cluster = started(5, "cluster.relay=false")
+    keys = keys_of(cluster, 3, 1, 2)
+    cluster.partition([1], [3, 4, 5])
+    cluster.wait(lambda: is_cut_off(cluster, 1))
+    write_on_both_sides(cluster, keys, 3)
+    cluster.run(0.3)
+    heal_in_time(cluster)
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+@pytest.mark.parametrize("written", ["own slot", "no hash tag", "resolver"])
+def test_other_writes_are_merged_without_a_failover(written):
+    cluster = started()
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "carts", "CONFLICT", "version-vector", "SHARDING", "on") == b"OK"
+    cluster.run(1.0)
+    key = {"own slot": keys_of(cluster, 1)[0], "no hash tag": cluster.key_of(2), "resolver": keys_of(cluster, 2)[0]}[written]
+    store, failed = "carts" if written == "resolver" else None, failovers(cluster)
+    cut_off(cluster, 1)
+    assert cluster.client(1, store).ask("SET", key, "kept") == b"OK"
+    heal_in_time(cluster)
+    cluster.run(10.0)
+    assert (cluster.client(3, store).ask("GET", key), failed) == (b"kept", [])
+
+
+@pytest.mark.parametrize("others", ["frozen", "restarted", "cut off"])
+def test_the_writes_are_kept_if_there_was_no_majority(others):
+    cluster = started()
+    keys = keys_of(cluster, 2)
+    assert cluster.ask(2, "MSET", keys[0], "majority", keys[1], "majority") == b"OK"
+    cluster.run(0.1)
+    if others == "frozen":
+        cluster.pause(2, 3)
+    elif others == "restarted":
+        cluster.kill(2, 3, durable=True)
+    else:
+        cluster.partition([2], [3])
+        cut_off(cluster, 1)
+    cluster.wait(lambda: is_cut_off(cluster, 1))
+    assert cluster.ask(1, "MSET", keys[1], "minority", keys[2], "minority") == b"OK"
+    cluster.run(1.0)
+    {"frozen": cluster.resume, "restarted": cluster.start, "cut off": lambda *_: cluster.heal()}[others](2, 3)
+    assert copies(cluster, keys) == [MERGED] * 3
+
+
+def test_a_cluster_that_may_be_rolled_back_merges_the_writes():
+    cluster = started(3, "cluster.max_feature_level=4")
+    keys = keys_of(cluster, 2)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    heal_in_time(cluster)
+    assert copies(cluster, keys) == [MERGED] * 3
