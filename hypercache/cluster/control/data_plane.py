@@ -40,8 +40,8 @@ class DataPlane:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
         return False
 
-    def takes_any_slot(self) -> bool:
-        """Return whether this boot may get keys of any slot, whatever the ring is."""
+    def has_unrecorded_slots(self) -> bool:
+        """Return whether this boot may get keys of any slot, and the cluster state does not record that."""
         return False
 
     def data_since(self) -> int:

@@ -313,7 +313,7 @@ class Reconciler:
             return SetDefaultSharding(own.node_id, self._sharding)
         if known.plugins != self._plugins and state.feature_level >= FIRST_COMMITTED_LEVEL:
             return ReportPlugins(own.node_id, self._plugins)
-        if self._data.takes_any_slot() and state.feature_level >= FORMER_RINGS_LEVEL and own.node_id not in state.any_slot_takers:
+        if self._data.has_unrecorded_slots() and state.feature_level >= FORMER_RINGS_LEVEL:
             return ReportAnySlot(own.node_id)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)

@@ -5,7 +5,7 @@ Otherwise the node could fail with such a key on its disk while the others colle
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, maybeDeferred
 
@@ -14,6 +14,7 @@ from hypercache.cluster_state.former_rings import may_take_any_slot
 from hypercache.limits import NON_MEMBER_WAIT_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.slots import slot_of
+from hypercache.waiters import Waiters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.replication.stream.replicator import Ring
     from hypercache.wire.messages import ReplicateData, ReplicateResponse
-
-_CHECK_SECONDS: Final = 0.01
 
 
 class _Delayed(NamedTuple):
@@ -65,13 +64,15 @@ class NonMemberGate:
         self._open_in: ControlState | None = None  # the last state in which no change had to wait
         self._delayed: list[_Delayed] = []
         self._delayed_keys: set[bytes] = set()  # a key's later changes must not overtake
-        self._timer: Any = None
+        self._waiters = Waiters(clock)
 
     def stop(self) -> None:
-        """Refuse the changes that wait."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._release(is_open=False)
+        """End the wait of all changes."""
+        self._waiters.stop()
+
+    def state_changed(self) -> None:
+        """Apply the changes that wait, if the cluster state now allows it."""
+        self._waiters.check_soon()
 
     def admits_all(self) -> bool:
         """Note that a non-member has sent a change. Return True if no change has to wait."""
@@ -87,11 +88,12 @@ class NonMemberGate:
         """Call ``apply`` with the time, now or later, and return its response. That is RETRY_LATER if the record takes too long."""
         if self.admits_all() or (message.key not in self._delayed_keys and self._holds(message)):
             return apply(now_ms)
-        if self._timer is None:
-            self._timer = self._clock.callLater(_CHECK_SECONDS, self._check, self._clock.seconds() + NON_MEMBER_WAIT_SECONDS)
-        self._delayed.append(_Delayed(apply, Deferred()))
+        delayed = _Delayed(apply, Deferred())
+        self._delayed.append(delayed)
         self._delayed_keys.add(message.key)
-        return self._delayed[-1].response
+        if not self._waiters.waiting:
+            self._waiters.wait(self._is_open, self._release, NON_MEMBER_WAIT_SECONDS)
+        return delayed.response
 
     def _holds(self, message: ReplicateData) -> bool:
         name = message.store or "default"
@@ -112,16 +114,9 @@ class NonMemberGate:
                 self._open_in = state
         return state is self._open_in
 
-    def _check(self, deadline: float) -> None:
-        is_open = self._is_open()
-        if is_open or self._clock.seconds() >= deadline:
-            self._release(is_open=is_open)
-        else:
-            self._timer = self._clock.callLater(_CHECK_SECONDS, self._check, deadline)
-
-    def _release(self, *, is_open: bool) -> None:
-        delayed, now_ms = self._delayed, int(self._wall() * 1000)
-        self._delayed, self._delayed_keys, self._timer = [], set(), None
+    def _release(self) -> None:
+        delayed, now_ms, is_open = self._delayed, int(self._wall() * 1000), self._is_open()
+        self._delayed, self._delayed_keys = [], set()
         # A change that raises fails only its own request.
         responses = [maybeDeferred(each.apply if is_open else lambda _: RETRY_LATER, now_ms) for each in delayed]
         self._dispatch()

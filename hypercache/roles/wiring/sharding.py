@@ -157,6 +157,7 @@ class ShardingWiring(DataPlane):
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
         self.quorum.applied(before, after)
+        self.replication.non_members.state_changed()
         if affects_sharding(before, after):
             self.handover.publish()
 
@@ -235,12 +236,11 @@ class ShardingWiring(DataPlane):
 
     def has_former_slots(self) -> bool:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
-        is_unrecorded = self.takes_any_slot() and self._identity.node_id not in self._state().any_slot_takers
-        return is_unrecorded or self.replication.repair.has_former_slots(self.unsaved_since())
+        return self.has_unrecorded_slots() or self.replication.repair.has_former_slots(self.unsaved_since())
 
-    def takes_any_slot(self) -> bool:
-        """Return whether this boot may get keys of any slot, whatever the ring is."""
-        return self.replication.non_members.has_changes
+    def has_unrecorded_slots(self) -> bool:
+        """Return whether this boot may get keys of any slot, and the cluster state does not record that."""
+        return self.replication.non_members.has_changes and self._identity.node_id not in self._state().any_slot_takers
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
