@@ -25,7 +25,7 @@ from hypercache.limits import REMOTES_MAX_COUNT, STORES_MAX_COUNT
 from hypercache.scripting.libraries import duplicate_function
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable, Container, Mapping
 
     from hypercache.cluster_state.commands import ChangeRemote, Command, CopyFromRemote
     from hypercache.cluster_state.state import ControlState, Remote, StoreDefinition
@@ -202,22 +202,19 @@ def _conflict(old: Remote | None, new: Remote, others: dict[str, Remote]) -> str
 
 def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -> Effect:
     """Replace what a standby has copied so far. Its own stores, mappings and libraries stay."""
-    remote, wanted = state.remotes.get(command.name), command.definitions
+    remote = state.remotes.get(command.name)
     if remote is None or remote.role is not Role.STANDBY or remote.epoch != command.epoch or remote.is_diverged:
         return refused(state, Code.STALE, f"remote '{command.name}' has changed meanwhile")
     own_mappings = {number: name for number, name in state.databases.items() if number not in remote.copied_databases}
-    names = tuple(each.name for each in wanted.stores)
-    # Both clusters may have mapped a store of their own, which the source has since dropped.
-    mappings = {number: name for number, name in wanted.databases if name in names or own_mappings.get(number) != name}
+    wanted = _without_own_mappings(command.definitions, own_mappings)
+    mappings = dict(wanted.databases)
     copied = replace(
         remote,
         copied_databases=tuple(mappings),
-        copied_stores=names,
+        copied_stores=tuple(each.name for each in wanted.stores),
         copied_libraries=tuple(each.name for each in wanted.libraries),
     )
-    if (
-        foreign := _foreign_store(state, copied, replace(wanted, databases=tuple(mappings.items())), remote.copied_stores)
-    ) is not None:
+    if (foreign := _foreign_store(state, copied, wanted, remote.copied_stores)) is not None:
         return refused(state, Code.INVALID, f"store {foreign!r} does not belong to remote '{remote.name}'")
     stores = {name: each for name, each in state.stores.items() if name not in remote.copied_stores}
     for each in wanted.stores:
@@ -246,6 +243,14 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
         | {(each.store, each.plugin): each for each in wanted.metadata},
     )
     return Effect(state if after == state else after)
+
+
+def _without_own_mappings(wanted: Definitions, own: Mapping[int, str]) -> Definitions:
+    """Drop the mappings that the standby has too, and whose store the source has since dropped. They name the standby's store."""
+    names = {each.name for each in wanted.stores}
+    return replace(
+        wanted, databases=tuple((number, name) for number, name in wanted.databases if name in names or own.get(number) != name)
+    )
 
 
 def _foreign_store(state: ControlState, remote: Remote, wanted: Definitions, earlier: Container[str]) -> str | None:

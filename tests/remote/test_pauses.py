@@ -1,4 +1,4 @@
-"""A source pauses between the steps of a copy or a comparison, so that it serves its clients meanwhile."""
+"""A source pauses between the steps of a copy or a comparison, so that it can serve its clients."""
 
 from __future__ import annotations
 
