@@ -179,8 +179,17 @@ class StaleWrites:
             return False
         if not self.merges_partitions or view.exclusive or committed.exclusive or has_hash_tag(key):
             return True
+        if link.node_id != origin:
+            # Both may have been on the same side of a partition.
+            return not (self._has_same_boot(origin) and self._has_same_boot(link.node_id))
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
-        return link.node_id != origin or (link.boot != boot and not is_pair)
+        return link.boot != boot and not is_pair
+
+    def _has_same_boot(self, node_id: int) -> bool:
+        """Return True if a member has failed, and is not known to have restarted since."""
+        failure = self._failover.failed.get(node_id) or self._recorded.records.get(node_id)
+        link = self._replicator.link_to(node_id)
+        return failure is not None and failure.boot == (self._failover.boot_of(node_id) if link is None else link.boot)
 
 
 def merges_all_writes(store: Store) -> bool:
