@@ -48,6 +48,7 @@ class Replication:
         tracer: tracks which changes are traced; None if tracing is off.
         boot, state, log: see `RecordedFailovers`.
         was_member: whether the node belonged to a cluster before this boot.
+        withholds: see `RingReplicator`. Call `withholding_changed` when its results change.
 
     Attributes:
         changes: dispatches the stores' changes.
@@ -81,6 +82,7 @@ class Replication:
         state: Callable[[], ControlState] = ControlState,
         log: LocalLog | None = None,
         was_member: bool = False,
+        withholds: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
@@ -103,6 +105,7 @@ class Replication:
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=skew_max_ms,
             tracer=tracer,
+            withholds=withholds,
         )
         if ring is None:
             self.replicator.met.subscribe(full_mesh.met)

@@ -10,6 +10,7 @@ import pytest
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.episodes import long_script
+from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
 from hypercache.wire.messages import PartitionRequest
 from tests.harness.simulated import SimulatedCluster
 
@@ -304,6 +305,52 @@ def test_the_writes_are_kept_if_there_was_no_majority(others):
     cluster.run(1.0)
     {"frozen": cluster.resume, "restarted": cluster.start, "cut off": lambda *_: cluster.heal()}[others](2, 3)
     assert copies(cluster, keys) == [MERGED] * 3
+
+
+@pytest.mark.parametrize("seconds", [1.0, 1.3, 1.7, 2.2, 2.6, 3.0])
+def test_a_quick_election_after_an_outage_of_the_whole_network_discards_nothing(seconds):
+    cluster = started()
+    cluster.world.log.election_seconds = ELECTION_SECONDS
+    keys, failed = keys_of(cluster, 2), failovers(cluster)
+    cluster.partition([2], [3])
+    cut_off(cluster, 1)
+    assert cluster.ask(1, "SET", keys[0], "kept") == b"OK"
+    cluster.run(seconds)
+    heal_in_time(cluster)
+    assert (copies(cluster, keys[:1]), failed) == ([[b"kept"]] * 3, [])
+
+
+@pytest.mark.parametrize("seconds", [0.3, 8.0], ids=["before the failover", "after it"])
+def test_keys_without_a_hash_tag_are_merged_whichever_node_of_the_minority_delivers_them(seconds):
+    cluster = started(5)
+    tagged = keys_of(cluster, 3, 1, 2)[0]
+    cut_off(cluster, 1, 2)
+    assert cluster.ask(1, "SET", tagged, "discarded") == b"OK"
+    replies = {f"plain{number}": cluster.send(1 + number % 2, "SET", f"plain{number}", "kept") for number in range(100)}
+    cluster.run(seconds)
+    written = [key for key, reply in replies.items() if reply == [b"OK"]]
+    assert len(written) > 50
+    cluster.heal()
+    assert copies(cluster, [tagged]) == [[None]] * 3
+    assert cluster.ask(5, "MGET", *written) == [b"kept"] * len(written)
+
+
+def test_a_write_that_a_failover_has_lost_does_not_return_from_the_disk_of_a_replica():
+    cluster = started(5)
+    lists = cluster.node(1).sharding.ring.committed.table.lists
+    key = next(key for each in count() if lists[slot_of(key := b"key%d" % each)][:2] == (1, 2))
+    cut_off(cluster, 1, 2)
+    assert cluster.ask(1, "SET", key, "lost") == b"OK"
+    cluster.run(8.0)
+    assert cluster.node(2).keyspace.stores["default"].record(key)
+    # Only the replica keeps the key.
+    cluster.kill(1)
+    cluster.kill(2, durable=True)
+    cluster.start(2)
+    cluster.heal()
+    cluster.run(5.0)
+    cluster.start(1)
+    assert copies(cluster, [key]) == [[None]] * 3
 
 
 def test_a_cluster_that_may_be_rolled_back_merges_the_writes():

@@ -639,6 +639,7 @@ class ControlPlane:
         assert self._reconciler is not None
         suspects, voters = self._reconciler.suspects, set(self.state.voters)
         cut_off = not self.leader and 2 * len(voters - suspects) <= len(voters)
+        self._reconciler.set_cut_off(is_cut_off=cut_off)
         self.data.suspects_changed(suspects if cut_off else frozenset())
 
     def _link_to(self, node_id: int) -> PeerLink | None:

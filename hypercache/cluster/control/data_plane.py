@@ -28,8 +28,12 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
-    def must_fail_over(self) -> bool | None:
-        """Return whether the node must be marked down because of its writes during a partition; None until that is known."""
+    def has_minority_writes(self) -> bool:
+        """Return whether the node has writes from a partition that the members would merge, and may have to discard."""
+        return False
+
+    def must_fail_over(self) -> bool:
+        """Return whether the node must be marked down, so that those writes are discarded."""
         return False
 
     def unsaved_since(self) -> int:

@@ -44,7 +44,13 @@ from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
 from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
-from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, INDEXING_WAIT_MAX_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
+from hypercache.limits import (
+    HEARTBEAT_INTERVAL_SECONDS,
+    INDEXING_WAIT_MAX_SECONDS,
+    LEAVE_DRAIN_SECONDS,
+    SUSPICION_PAUSE_SECONDS,
+    SUSPICION_REPORT_SECONDS,
+)
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
 from hypercache.releases import FIRST_COMMITTED_LEVEL
@@ -147,6 +153,8 @@ class Reconciler:
         self._zone = zone
         self._plugins = plugins  # the names of this node's store plug-ins, sorted
         self._checked_at = 0.0
+        self._is_cut_off = False
+        self._suspicions_count_from = 0.0  # the clock time from which this node may mark members down
         self._last_report: tuple[int, frozenset[int]] = (0, frozenset())
         # Leader state: each member's suspects with the time of the report, and since when each member has been down.
         self._term = 0
@@ -204,6 +212,16 @@ class Reconciler:
             if suspects & self.suspects:
                 self.schedule_check()
 
+    def set_cut_off(self, *, is_cut_off: bool) -> None:
+        """Record whether this node is cut off from the majority.
+
+        After that, it gives the members time to be heard before it marks one down. They may all have been cut off from each other,
+        and the failover of one that returns a moment later would discard writes that no majority has replaced.
+        """
+        if self._is_cut_off and not is_cut_off:
+            self._suspicions_count_from = self._clock.seconds() + SUSPICION_PAUSE_SECONDS
+        self._is_cut_off = is_cut_off
+
     def phi(self, node_id: int) -> float:
         """Return a member's phi from the failure detector."""
         return self._detector.phi(node_id, self._clock.seconds())
@@ -239,7 +257,7 @@ class Reconciler:
                 node: 0 if progress.state is ProgressState.SNAPSHOT else progress.match for node, progress in raft.progress.items()
             },
             reachable={node for node in state.members if node not in self.suspects and self._is_linked(node)},
-            suspects=self.suspicions(),
+            suspects=self.suspicions() if now >= self._suspicions_count_from else {},
             down_seconds={node: now - since for node, since in self._down_since.items()},
             progress=self.plans.progress(),
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
@@ -299,10 +317,9 @@ class Reconciler:
         known = state.members.get(own.node_id)
         if known is None or known.boot != own.boot or not known.may_vote or known.state is MemberState.REJOINING:
             return None
-        must_fail_over = self._data.must_fail_over()
-        if must_fail_over is not False:
+        if self._data.has_minority_writes():
             # It must not step down instead: a handover would merge its writes.
-            return mark_down(known, "it was cut off from the majority") if must_fail_over else None
+            return mark_down(known, "it was cut off from the majority") if self._data.must_fail_over() else None
         # An earlier release would ignore the zone, and so lack it after its upgrade.
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None
         if own.cluster_client_address not in (None, known.cluster_client_address) or zone is not None:

@@ -80,14 +80,13 @@ class PartitionFence(Sink):
         self._check_stall = check_stall
         self._started_at: float = clock.seconds()
         self._cut_off_at = self._started_at  # when the partition of the first minority write began
-        self._is_watching = False  # whether the last partition can have minority writes
         self._has_lost = False  # whether a member has had a majority since then
+        self._is_watching = False  # whether the last partition can have minority writes
         self._has_failed_over = False
         self._interrupted: set[int] = set()  # the members that have not had a majority all along
         self._released: set[int] = set()  # the members that get the changes again
         self._requests: dict[int, int] = {}  # by member, the number of the request in flight
         self._periodic = PeriodicTask(self._check, clock)  # runs while there are minority writes
-        self._replicator.withholds = self._withholds
         ring.committed_changed.subscribe(self._committed_changed)
         serving.changed.subscribe(self._on_event)
 
@@ -99,9 +98,19 @@ class PartitionFence(Sink):
         """Stop asking the members."""
         self._periodic.stop()
 
-    def must_fail_over(self) -> bool | None:
-        """Return whether this node must be marked down, so that its minority writes are discarded; None until that is known."""
-        return (self._has_lost or None) if self._is_undecided() else False
+    def has_minority_writes(self) -> bool:
+        """Return True if this node has minority writes, and the members would still merge them."""
+        return self._periodic.running and self._is_in_sync() and not self._has_failed_over
+
+    def must_fail_over(self) -> bool:
+        """Return True if this node must be marked down, so that its minority writes are discarded."""
+        return self._has_lost and self.has_minority_writes()
+
+    def withholds(self, node_id: int) -> bool:
+        """Return True if this node must exchange no data with a member."""
+        # The successor's changes would mix with the unreplicated ones in this node's own slots, which it still serves.
+        is_suspected = self._is_watching and node_id in self._ring.suspects
+        return (is_suspected or self._periodic.running) and node_id not in self._released
 
     # Finding minority writes
 
@@ -145,16 +154,7 @@ class PartitionFence(Sink):
             self._periodic.start(_CHECK_SECONDS, now=False)
             self._replication.withholding_changed()
 
-    def _withholds(self, node_id: int) -> bool:
-        # The successor's changes would mix with the unreplicated ones in this node's own slots, which it still serves.
-        is_suspected = self._is_watching and node_id in self._ring.suspects
-        return (is_suspected or self._periodic.running) and node_id not in self._released
-
     # Deciding on them
-
-    def _is_undecided(self) -> bool:
-        """Return True if this node has minority writes, and the members would still merge them."""
-        return self._periodic.running and self._is_in_sync() and not self._has_failed_over
 
     def _is_in_sync(self) -> bool:
         return self._ring.own_id in self._ring.committed.live
@@ -170,7 +170,7 @@ class PartitionFence(Sink):
         if not is_cut_off and self._is_in_sync() and (self._has_failed_over or had_no_majority):
             self._periodic.stop()
             self._replication.withholding_changed()
-        must_wait = self._is_undecided() and not is_cut_off
+        must_wait = self.has_minority_writes() and not is_cut_off
         self._serving.record(Event.MINORITY_WRITES_FOUND if must_wait else Event.MINORITY_WRITES_SETTLED, self._clock.seconds())
         if not self.must_fail_over():
             self._ask_members()
@@ -197,8 +197,8 @@ class PartitionFence(Sink):
         elif is_current and not self._is_in_sync():
             self._has_failed_over = True
             self._release(node_id)
-        elif is_current and response.had_majority and self.must_fail_over() is None:
-            _log.warn("the majority has served its slots while this node was cut off; writes here to keys with a hash tag are lost")
+        elif is_current and response.had_majority and self.has_minority_writes() and not self._has_lost:
+            _log.warn("the majority kept serving while this node was cut off, so its writes to keys with a hash tag are discarded")
             self._has_lost = True
             self.report_due()
 

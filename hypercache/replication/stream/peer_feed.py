@@ -50,7 +50,7 @@ class PeerFeed:
         schedule_flush: Callable[[], None],
         settled: Callable[[Feed], None],
         now_ms: Callable[[], int],
-        withholds: Callable[[], bool] = bool,
+        withholds: Callable[[], bool] = lambda: False,
     ) -> None:
         self.node_id = node_id
         self.feed = feed

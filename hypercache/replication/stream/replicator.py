@@ -131,6 +131,7 @@ class RingReplicator(Sink):
         replicas: int = REPLICAS_COUNT,
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
+        withholds: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self.ring = ring
         self.tracer = tracer
@@ -139,7 +140,7 @@ class RingReplicator(Sink):
         self.on_link_lost: Listeners[[int]] = Listeners()
         self.unlinked: Listeners[[int]] = Listeners()
         self.resyncs: dict[int, set[Resync]] = {}
-        self.withholds: Callable[[int], bool] = lambda node_id: False
+        self.withholds = withholds
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock

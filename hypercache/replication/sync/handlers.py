@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.stale_writes import StaleWrites
     from hypercache.wire import Extension, Message
 
-_FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "the cluster has not recorded the restart of that node yet")
+_FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "this node exchanges no data with that one before a failover")
 """A restarted primary must not catch up from this node before the failover, because another replica may be further ahead."""
 
 

@@ -104,6 +104,7 @@ class ShardingWiring(DataPlane):
             state=self._state,
             log=log,
             was_member=bool(identity.cluster_id),
+            withholds=lambda node_id: self.partition_fence.withholds(node_id),
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure).replay
@@ -125,7 +126,7 @@ class ShardingWiring(DataPlane):
             replay=replay,
         )
         gate_slots(self.serving, self.ring, self.handover)
-        self.partition_fence = PartitionFence(
+        self.partition_fence: PartitionFence = PartitionFence(
             self.serving, self.ring, self.replication, self._state, clock=reactor, check_stall=lambda: keyspace.before_advance()
         )
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
@@ -226,8 +227,12 @@ class ShardingWiring(DataPlane):
         """Return whether this node may remain a primary."""
         return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
 
-    def must_fail_over(self) -> bool | None:
-        """Return whether this node must be marked down because of its writes during a partition; None until that is known."""
+    def has_minority_writes(self) -> bool:
+        """Return whether this node has writes from a partition that the members would merge, and may have to discard."""
+        return self.partition_fence.has_minority_writes()
+
+    def must_fail_over(self) -> bool:
+        """Return whether this node must be marked down, so that those writes are discarded."""
         return self.partition_fence.must_fail_over()
 
     def unsaved_since(self) -> int:
