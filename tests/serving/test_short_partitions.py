@@ -140,6 +140,26 @@ def test_a_write_after_the_partition_waits_for_the_failover_and_is_kept():
     assert copies(cluster, own) == [[b"later", b"later", None]] * 3
 
 
+@pytest.mark.parametrize("links", ["stay", "are reset"])
+@pytest.mark.parametrize("seconds", [0.05, 0.2])
+def test_the_writes_that_the_majority_forwards_right_after_the_partition_are_kept(links, seconds):
+    cluster = started(3, "cluster.forward_timeout=20")
+    keys, own = keys_of(cluster, 2), keys_of(cluster, 1)
+    cut_off(cluster, 1)
+    write_on_both_sides(cluster, keys, 2)
+    for other in (2, 3) if links == "are reset" else ():
+        cluster.world.wires.reset(1, other)
+    cluster.run(seconds)
+    heal_in_time(cluster)
+    replies = []
+    for _ in range(50):
+        replies.append(cluster.send(2, "INCR", own[0]))
+        cluster.run(0.02)
+    (value,) = copies(cluster, own[:1])[0]
+    counts = [reply for (reply,) in replies if isinstance(reply, int)]
+    assert sorted(counts) == list(range(1, int(value) + 1))
+
+
 def test_a_member_that_learns_of_the_failover_late_gets_no_minority_writes():
     cluster = started(5)
     keys = keys_of(cluster, 2, 1, 4)

@@ -222,6 +222,13 @@ class Reconciler:
             self._suspicions_count_from = self._clock.seconds() + SUSPICION_PAUSE_SECONDS
         self._is_cut_off = is_cut_off
 
+    def heard(self, node_id: int) -> None:
+        """Stop suspecting a member at once if this node is cut off. It would run the member's commands on the minority's data."""
+        if self._is_cut_off and node_id in self.suspects:
+            self._detector.record_arrival(node_id, self._clock.seconds())
+            self.suspects -= {node_id}
+            self.suspects_changed(self.suspects)
+
     def phi(self, node_id: int) -> float:
         """Return a member's phi from the failure detector."""
         return self._detector.phi(node_id, self._clock.seconds())

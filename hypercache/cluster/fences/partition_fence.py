@@ -192,15 +192,15 @@ class PartitionFence(Sink):
             self._interrupted.add(node_id)
         # A member on this side of the partition may not have noticed it yet.
         is_current = response.ring_version == self._ring.committed.version and not self._serving.is_set(CUT_OFF)
+        if is_current and response.had_majority and not (self._has_lost or self._has_failed_over):
+            _log.warn("the majority kept serving while this node was cut off, so its writes to keys with a hash tag are discarded")
+            self._has_lost = True
+            self.report_due()
         if response.is_cut_off:
             self._release(node_id)
         elif is_current and not self._is_in_sync():
             self._has_failed_over = True
             self._release(node_id)
-        elif is_current and response.had_majority and self.has_minority_writes() and not self._has_lost:
-            _log.warn("the majority kept serving while this node was cut off, so its writes to keys with a hash tag are discarded")
-            self._has_lost = True
-            self.report_due()
 
     def _release(self, node_id: int) -> None:
         self._released.add(node_id)

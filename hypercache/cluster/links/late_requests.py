@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.errors import RequestError
 from hypercache.limits import FORWARD_RETRY_MAX_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.wire import Capability
 from hypercache.wire.messages import Barrier
 
@@ -26,9 +27,14 @@ if TYPE_CHECKING:
 
 
 class LateRequests:
-    """Sets and clears `PeerLink.is_late` (`LinkWatcher`). ``max_gap`` is the longest silence, in seconds, that proves nothing."""
+    """Sets and clears `PeerLink.is_late` (`LinkWatcher`). ``max_gap`` is the longest silence, in seconds, that proves nothing.
+
+    Attributes:
+        resumed: called with a peer's id before its first data on a new link, or after a gap, is handled.
+    """
 
     def __init__(self, clock: IReactorTime, max_gap: float) -> None:
+        self.resumed: Listeners[[int]] = Listeners()
         self._clock = clock
         self._max_gap = max_gap
         self._gaps: WeakKeyDictionary[PeerLink, int] = WeakKeyDictionary()  # by link, the number of gaps so far
@@ -38,6 +44,7 @@ class LateRequests:
         if link.capabilities & Capability.BARRIERS and serves_clients(link):
             link.max_gap = self._max_gap
             link.after_gap.subscribe(self._after_gap)
+            self.resumed(link.node_id)
 
     def link_down(self, link: PeerLink) -> None:
         """Do nothing: what is still to be read on the link stays late."""
@@ -50,6 +57,7 @@ class LateRequests:
         link.is_late = True
         self._gaps[link] = gap = self._gaps.get(link, 0) + 1
         self._clock.callLater(0, self._ask, link, gap)
+        self.resumed(link.node_id)
 
     def _ask(self, link: PeerLink, gap: int) -> None:
         if link.usable and self._gaps[link] == gap:

@@ -201,7 +201,9 @@ class RoutingWiring:
         server, cluster_port, changes = self._server, self._cluster_port, self._sharding.replication.changes
         cluster = self._settings.cluster
         max_gap = max(2 * cluster.heartbeat, min(self._silence, cluster.forward_timeout))
-        cluster_port.watch_links(self._filtering, LateRequests(self._reactor, max_gap))
+        late_requests = LateRequests(self._reactor, max_gap)
+        late_requests.resumed.subscribe(self._control.member_heard)
+        cluster_port.watch_links(self._filtering, late_requests)
         sink = TrackingSink(server.trackers, changes)
         tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested)
         cluster_port.watch_links(sink)
