@@ -327,6 +327,21 @@ def test_the_writes_are_kept_if_there_was_no_majority(others):
     assert copies(cluster, keys) == [MERGED] * 3
 
 
+def test_the_writes_are_kept_if_the_others_resume_just_before_the_node_suspects_them():
+    cluster = started()
+    keys, failed = keys_of(cluster, 2), failovers(cluster)
+    cluster.pause(2, 3)
+    cluster.partition([1], [2, 3])
+    cluster.run(1.3)
+    cluster.resume(2, 3)
+    cluster.run(0.1)
+    assert not is_cut_off(cluster, 1)
+    cluster.wait(lambda: is_cut_off(cluster, 1))
+    assert cluster.ask(1, "SET", keys[0], "kept") == b"OK"
+    heal_in_time(cluster)
+    assert (copies(cluster, keys[:1]), failed) == ([[b"kept"]] * 3, [])
+
+
 @pytest.mark.parametrize("seconds", [1.0, 1.3, 1.7, 2.2, 2.6, 3.0])
 def test_a_quick_election_after_an_outage_of_the_whole_network_discards_nothing(seconds):
     cluster = started()

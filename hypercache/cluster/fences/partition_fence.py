@@ -54,7 +54,8 @@ _CHECK_SECONDS: Final = 0.05
 class PartitionFence(Sink):
     """Finds this node's minority writes, and withholds its changes until their fate is known.
 
-    ``check_stall`` reports a stall to ``serving`` if one has just ended.
+    ``check_stall`` reports a stall to ``serving`` if one has just ended. ``silence`` is the least number of seconds for which a
+    member is silent before this node suspects it.
 
     Attributes:
         report_due: notified when `must_fail_over` becomes true.
@@ -69,6 +70,7 @@ class PartitionFence(Sink):
         *,
         clock: IReactorTime,
         check_stall: Callable[[], None],
+        silence: float,
     ) -> None:
         self.report_due: Listeners[[]] = Listeners()
         self._serving = serving
@@ -78,6 +80,7 @@ class PartitionFence(Sink):
         self._state = state
         self._clock = clock
         self._check_stall = check_stall
+        self._silence = silence
         self._started_at: float = clock.seconds()
         self._cut_off_at = self._started_at  # when the partition of the first minority write began
         self._has_lost = False  # whether a member has had a majority since then
@@ -126,7 +129,8 @@ class PartitionFence(Sink):
 
     def _on_cut_off(self) -> None:
         if not self._periodic.running:
-            self._cut_off_at, self._interrupted = self._clock.seconds(), set()
+            # The stall that has silenced the others may have ended a moment ago.
+            self._cut_off_at, self._interrupted = self._clock.seconds() - self._silence, set()
         self._has_lost = self._has_failed_over = False
         self._released.clear()
         self._requests.clear()

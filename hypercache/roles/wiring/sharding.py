@@ -17,7 +17,7 @@ from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.levels import ASYNC
-from hypercache.limits import STORES_MAX_COUNT
+from hypercache.limits import STORES_MAX_COUNT, SUSPICION_PAUSE_SECONDS
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -127,7 +127,13 @@ class ShardingWiring(DataPlane):
         )
         gate_slots(self.serving, self.ring, self.handover)
         self.partition_fence: PartitionFence = PartitionFence(
-            self.serving, self.ring, self.replication, self._state, clock=reactor, check_stall=lambda: keyspace.before_advance()
+            self.serving,
+            self.ring,
+            self.replication,
+            self._state,
+            clock=reactor,
+            check_stall=lambda: keyspace.before_advance(),
+            silence=settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS,
         )
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 
