@@ -27,10 +27,13 @@ def started(size=3, *settings):
     return cluster
 
 
+def holders_of(cluster, key):
+    return cluster.node(1).sharding.ring.committed.holders(slot_of(key), 3)
+
+
 def keys_of(cluster, *holders):
     """Return three keys of a slot whose replica list begins with these nodes."""
-    lists = cluster.node(1).sharding.ring.committed.table.lists
-    tag = next(tag for each in count() if lists[slot_of(tag := b"%d" % each)][: len(holders)] == holders)
+    tag = next(tag for each in count() if holders_of(cluster, tag := b"%d" % each)[: len(holders)] == holders)
     return [b"{%b}%d" % (tag, number) for number in range(3)]
 
 
@@ -61,8 +64,7 @@ def copies(cluster, keys):
     assert all(member.may_be_primary for member in cluster.state.members.values())
     assert all(cluster.node(each).sharding.serving.texts() == {} for each in cluster.running())
     assert not any(peer.is_withheld for each in cluster.running() for peer in peers_of(cluster, each).values())
-    holders = cluster.node(1).sharding.ring.committed.holders(slot_of(keys[0]), 3)
-    records = [map(cluster.node(each).keyspace.stores["default"].record, keys) for each in holders]
+    records = [map(cluster.node(each).keyspace.stores["default"].record, keys) for each in holders_of(cluster, keys[0])]
     return [[record and record.value for record in each] for each in records]
 
 
@@ -102,11 +104,9 @@ def test_a_node_shows_none_of_its_successors_writes_among_its_own():
     write_on_both_sides(cluster, keys, 2)
     cluster.heal()
     cluster.world.log.lagging.add(1)
-    # Its links are back before it has noticed that.
-    with patch.object(cluster.node(1).sharding, "suspects_changed"):
-        cluster.wait(lambda: peers_of(cluster, 1)[2].link)
-        cluster.run(1.0)
-        assert cluster.ask(1, "MGET", *keys) == [None, b"minority", b"minority"]
+    cluster.wait(lambda: peers_of(cluster, 1)[2].link and not is_cut_off(cluster, 1))
+    cluster.run(1.0)
+    assert cluster.ask(1, "MGET", *keys) == [None, b"minority", b"minority"]
     cluster.world.log.lagging.clear()
     assert copies(cluster, keys) == [MAJORITY] * 3
 
@@ -241,10 +241,10 @@ def test_one_member_that_has_had_a_majority_outweighs_one_that_has_stalled():
 def test_a_member_notices_its_stall_before_it_responds():
     cluster = started()
     handler = cluster.node(2).sharding.partition_fence.handler()
-    assert handler.handle(Mock(), PartitionRequest(1000)).had_majority
+    assert handler.handle(Mock(), PartitionRequest(1000, False)).had_majority
     cluster.pause(2)
     cluster.run(2.0)
-    assert not handler.handle(Mock(), PartitionRequest(1000)).had_majority
+    assert not handler.handle(Mock(), PartitionRequest(1000, False)).had_majority
 
 
 def test_a_node_that_is_the_last_one_in_sync_fails_over_only_once():
@@ -291,6 +291,18 @@ def test_a_node_that_reaches_both_sides_gets_no_minority_writes():
     cluster.run(0.3)
     heal_in_time(cluster)
     assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_a_minority_that_writes_only_plain_keys_is_not_failed_over():
+    cluster = started(5)
+    key, failed = next(key for each in count() if 1 in holders_of(cluster, key := b"key%d" % each)[1:]), failovers(cluster)
+    cluster.partition([1], [2])
+    cut_off(cluster, 1, 2)
+    cluster.world.wires.heal_pairs([(1, 2), (2, 1)])
+    assert cluster.ask(1, "SET", key, "kept") == b"OK"
+    cluster.run(0.5)
+    heal_in_time(cluster)
+    assert (copies(cluster, [key]), failed) == ([[b"kept"]] * 3, [])
 
 
 @pytest.mark.parametrize("written", ["own slot", "no hash tag", "resolver"])
@@ -372,8 +384,7 @@ def test_keys_without_a_hash_tag_are_merged_whichever_node_of_the_minority_deliv
 
 def test_a_write_that_a_failover_has_lost_does_not_return_from_the_disk_of_a_replica():
     cluster = started(5)
-    lists = cluster.node(1).sharding.ring.committed.table.lists
-    key = next(key for each in count() if lists[slot_of(key := b"key%d" % each)][:2] == (1, 2))
+    key = next(key for each in count() if holders_of(cluster, key := b"key%d" % each)[:2] == (1, 2))
     cut_off(cluster, 1, 2)
     assert cluster.ask(1, "SET", key, "lost") == b"OK"
     cluster.run(8.0)

@@ -8,6 +8,9 @@ So from its first minority write, a node exchanges no data with a member until a
 - The member is cut off too. It gets the changes, and then has minority writes itself.
 - The member has applied the node's failover. If it has had a majority all along, the node proposes that failover.
 - A majority of the voters were cut off, stalled or restarted meanwhile. No side can claim to be the majority, so all are merged.
+
+Without minority writes, it only waits until its ring is as new as that of a member that it has suspected. If it was replaced, its
+clients would otherwise see the successor's changes among its own unreplicated ones.
 """
 
 from __future__ import annotations
@@ -83,14 +86,15 @@ class PartitionFence(Sink):
         self._silence = silence
         self._started_at: float = clock.seconds()
         self._cut_off_at = self._started_at  # when the partition of the first minority write began
+        self._has_writes = False
         self._has_lost = False  # whether a member has had a majority since then
-        self._is_watching = False  # whether the last partition can have minority writes
         self._has_failed_over = False
+        self._suspected: frozenset[int] = frozenset()  # the members that it has suspected, until its ring is known to be current
         self._interrupted: set[int] = set()  # the members that have not had a majority all along
-        self._released: set[int] = set()  # the members that get the changes again
+        self._released: set[int] = set()  # the members with which it exchanges data again
         self._requests: dict[int, int] = {}  # by member, the number of the request in flight
-        self._periodic = PeriodicTask(self._check, clock)  # runs while there are minority writes
-        ring.committed_changed.subscribe(self._committed_changed)
+        self._periodic = PeriodicTask(self._check, clock)  # runs from a partition until nothing is withheld
+        ring.changed.subscribe(self._ring_changed)
         serving.changed.subscribe(self._on_event)
 
     def handler(self) -> SyncHandler:
@@ -103,7 +107,7 @@ class PartitionFence(Sink):
 
     def has_minority_writes(self) -> bool:
         """Return True if this node has minority writes, and the members would still merge them."""
-        return self._periodic.running and self._is_in_sync() and not self._has_failed_over
+        return self._has_writes and self._is_in_sync() and not self._has_failed_over
 
     def must_fail_over(self) -> bool:
         """Return True if this node must be marked down, so that its minority writes are discarded."""
@@ -111,9 +115,7 @@ class PartitionFence(Sink):
 
     def withholds(self, node_id: int) -> bool:
         """Return True if this node must exchange no data with a member."""
-        # The successor's changes would mix with the unreplicated ones in this node's own slots, which it still serves.
-        is_suspected = self._is_watching and node_id in self._ring.suspects
-        return (is_suspected or self._periodic.running) and node_id not in self._released
+        return (self._has_writes or node_id in self._suspected) and node_id not in self._released
 
     # Finding minority writes
 
@@ -128,33 +130,47 @@ class PartitionFence(Sink):
                 self._check()
 
     def _on_cut_off(self) -> None:
-        if not self._periodic.running:
+        if not self._has_writes:
             # The stall that has silenced the others may have ended a moment ago.
             self._cut_off_at, self._interrupted = self._clock.seconds() - self._silence, set()
         self._has_lost = self._has_failed_over = False
         self._released.clear()
         self._requests.clear()
         self._replication.withholding_changed()
-        self._is_watching = (
-            self._serving.serves_alone and self._ring.needs_majority and self._state().feature_level >= _FEATURE_LEVEL
-        )
-        if self._is_watching:
+        if self._serving.serves_alone and self._ring.needs_majority and self._state().feature_level >= _FEATURE_LEVEL:
             self._replication.changes.add(self, received=False)
+            self._periodic.start(_CHECK_SECONDS, now=False)
 
     def _stop_watching(self) -> None:
         if not self._serving.is_set(CUT_OFF):
             self._replication.changes.remove(self)
 
+    def _ring_changed(self, old: View, new: View) -> None:
+        # A node with the only copy can be back before any member has responded.
+        self._has_failed_over |= self._has_lost and not self._is_in_sync()
+        if self._periodic.running:
+            self._set_suspected(self._suspected)
+
+    def _set_suspected(self, former: frozenset[int]) -> None:
+        """Withhold from the present suspects and some former ones. A node that is not in sync has no successor to wait for."""
+        self._suspected = (self._ring.suspects | former).intersection(
+            self._ring.committed.other_nodes() if self._is_in_sync() else ()
+        )
+        self._replication.withholding_changed()
+
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Look for a minority write (`Sink`). The replicator sends these changes only at the end of the iteration."""
-        if self._periodic.running or store.level != ASYNC or merges_all_writes(store):
+        if self._has_writes or store.level != ASYNC or merges_all_writes(store):
             return
         primaries = self._ring.committed.of(store.name).primaries_by(self._replicator.replicas_of(store))
         if any(has_hash_tag(key) and primaries[slot_of(key)] != self._ring.own_id for key in (*whole, *deadlines)):
-            self._begin()
+            self._note_writes()
 
-    def _begin(self) -> None:
-        if not self._periodic.running:
+    def _note_writes(self) -> None:
+        if not self._has_writes:
+            self._has_writes = True
+            # The requests in flight do not announce them.
+            self._requests.clear()
             self._periodic.start(_CHECK_SECONDS, now=False)
             self._replication.withholding_changed()
 
@@ -163,15 +179,13 @@ class PartitionFence(Sink):
     def _is_in_sync(self) -> bool:
         return self._ring.own_id in self._ring.committed.live
 
-    def _committed_changed(self, old: View, new: View) -> None:
-        # A node with the only copy can be back before any member has responded.
-        self._has_failed_over |= self._has_lost and not self._is_in_sync()
-
     def _check(self) -> None:
         is_cut_off, voters = self._serving.is_set(CUT_OFF), set(self._state().voters)
         had_no_majority = not self._has_lost and 2 * len(voters & {self._ring.own_id, *self._interrupted}) > len(voters)
         # A node that is in sync again has replaced its stale writes.
-        if not is_cut_off and self._is_in_sync() and (self._has_failed_over or had_no_majority):
+        are_settled = self._has_writes and self._is_in_sync() and (self._has_failed_over or had_no_majority)
+        if not is_cut_off and (are_settled or not (self._has_writes or self._suspected)):
+            self._has_writes, self._suspected = False, frozenset()
             self._periodic.stop()
             self._replication.withholding_changed()
         must_wait = self.has_minority_writes() and not is_cut_off
@@ -180,7 +194,7 @@ class PartitionFence(Sink):
             self._ask_members()
 
     def _ask_members(self) -> None:
-        request = PartitionRequest(int((self._clock.seconds() - self._cut_off_at) * 1000))
+        request = PartitionRequest(int((self._clock.seconds() - self._cut_off_at) * 1000), self._has_writes)
         for node_id, peer in self._replicator.peers.items():
             if peer.link is not None and peer.is_withheld and node_id not in self._requests:
                 with suppress(HyperCacheError):
@@ -190,31 +204,33 @@ class PartitionFence(Sink):
         if self._requests.get(node_id) != number:
             return
         del self._requests[node_id]
-        if not (isinstance(response, PartitionResponse) and self._periodic.running):
+        if not isinstance(response, PartitionResponse):
             return
+        is_cut_off, version = self._serving.is_set(CUT_OFF), self._ring.committed.version
+        if self._has_writes:
+            # A member on this side of the partition may not have noticed it yet.
+            self._decide(node_id, response, is_current=response.ring_version == version and not is_cut_off)
+        elif response.ring_version <= version:
+            self._set_suspected(self._suspected - {node_id} if is_cut_off else frozenset())
+
+    def _decide(self, node_id: int, response: PartitionResponse, *, is_current: bool) -> None:
         if not response.had_majority:
             self._interrupted.add(node_id)
-        # A member on this side of the partition may not have noticed it yet.
-        is_current = response.ring_version == self._ring.committed.version and not self._serving.is_set(CUT_OFF)
-        if is_current and response.had_majority and not (self._has_lost or self._has_failed_over):
+        elif is_current and not (self._has_lost or self._has_failed_over):
             _log.warn("the majority kept serving while this node was cut off, so its writes to keys with a hash tag are discarded")
             self._has_lost = True
             self.report_due()
-        if response.is_cut_off:
-            self._release(node_id)
-        elif is_current and not self._is_in_sync():
-            self._has_failed_over = True
-            self._release(node_id)
-
-    def _release(self, node_id: int) -> None:
-        self._released.add(node_id)
-        self._replication.withholding_changed()
+        knows_failover = is_current and not self._is_in_sync()
+        self._has_failed_over |= knows_failover
+        if knows_failover or response.is_cut_off:
+            self._released.add(node_id)
+            self._replication.withholding_changed()
 
     def _respond(self, context: PeerContext, request: PartitionRequest) -> PartitionResponse:
         self._check_stall()
         is_cut_off = self._serving.is_set(CUT_OFF)
-        if is_cut_off:
-            self._begin()
+        if is_cut_off and request.has_writes:
+            self._note_writes()
         interrupted_at = max(self._started_at, self._serving.last(Event.RECONNECTED, Event.STALLED))
         had_majority = not is_cut_off and interrupted_at < self._clock.seconds() - request.age_ms / 1000
         return PartitionResponse(self._ring.committed.version, is_cut_off, had_majority)

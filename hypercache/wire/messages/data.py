@@ -75,8 +75,9 @@ class PartitionRequest(Message, frozen=True, gc=False):
     """Asks a member on which side of a partition it was, from feature level 5 on; answered by PartitionResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x2C, 0x2D, True
-    PARTS = (u64("age_ms"),)
+    PARTS = (u64("age_ms"), flag("has_writes"))
     age_ms: int  # how long ago the sender was cut off from the majority
+    has_writes: bool  # it has minority writes, and sends them to a member that is cut off too
 
 
 class PartitionResponse(Message, frozen=True, gc=False):
