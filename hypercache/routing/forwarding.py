@@ -98,6 +98,7 @@ class CommandTask(msgspec.Struct, eq=False):
         index: the reply's index in the sink.
         attempts: the number of delayed retries.
         waits: how often a node returned it as the first command that was waiting for memory.
+        is_part: whether it is a part of a split command.
     """
 
     entry: Command
@@ -106,6 +107,7 @@ class CommandTask(msgspec.Struct, eq=False):
     index: int
     attempts: int = 0
     waits: int = 0
+    is_part: bool = False
 
     def reply(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""

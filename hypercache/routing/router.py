@@ -573,10 +573,13 @@ class Router:
             )
             task.refuse(self._moved(slot, primaries[slot]))
             return
-        merge = partial(task.reply_merged, session.server, join, task.entry, list(parts.values()))
-        merger = collect_replies(len(parts), merge, task.sink.deadline, task.sink.call)
-        for index, (node, part) in enumerate(parts.items()):
-            subtask = CommandTask(task.entry, part.request, merger, index)
+        # A part that is retried keeps its sink. With a merger for each attempt, its reply would exceed the recursion limit.
+        sink, first = task.sink, task.index
+        if len(parts) > 1 or not task.is_part:
+            merge = partial(task.reply_merged, session.server, join, task.entry, list(parts.values()))
+            sink, first = collect_replies(len(parts), merge, task.sink.deadline, task.sink.call), 0
+        for index, (node, part) in enumerate(parts.items(), first):
+            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True)
             if node == own:
                 here.append(subtask)
             else:

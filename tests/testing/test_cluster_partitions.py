@@ -164,6 +164,18 @@ def test_one_dead_link_creates_no_second_primary(ends: tuple[int, int]) -> None:
         assert owned_slots(cluster) == before
 
 
+def test_a_split_command_gets_an_error_after_hundreds_of_retries() -> None:
+    cluster = settled(3, "cluster.relay=false", "cluster.forward_timeout=8")
+    primaries = cluster.node(2).sharding.ring.view.primaries
+    keys = [key for each in range(20) if primaries[slot_of(key := b"key%d" % each)] == 3]
+    cluster.partition([2], [3])
+    cluster.world.wires.reset(2, 3)
+    cluster.run(0.1)
+    replies = cluster.send(2, b"MGET", *keys, cluster.key_of(1))
+    cluster.wait(lambda: replies)
+    assert str(replies[0]).startswith("CLUSTERDOWN")
+
+
 def test_a_node_that_is_cut_off_from_the_majority_still_serves_all_keys() -> None:
     cluster = settled(3)
     key = cluster.key_of(1)
