@@ -412,7 +412,7 @@ ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
 HANDOVER_RETRY_SECONDS: Final = 0.02
 HANDOVER_MAX_SECONDS: Final = 3.0
-# After a primary has failed: how long its replicas wait for each other, and how long one tries to send another what it lacks.
+# After a primary has failed: the timeout of one request between its replicas, and how long one tries to send another what it lacks.
 FAILOVER_MAX_SECONDS: Final = 3.0
 FAILOVER_SUPPLY_SECONDS: Final = 1.0
 # How often background repair checks for due work, and its pause between two steps.

@@ -104,6 +104,7 @@ class ConfirmFailover(_Command, frozen=True):
     replica: int
     boot: int  # the replica's
     logged: LogPosition | None = None  # where that history ends in the replica's log; None unless it is durable there
+    declines: bool = False  # it has no such history: the member has stepped down, or no replica was in sync
 
 
 class ReportUnsaved(_Command, frozen=True):

@@ -40,6 +40,7 @@ def recovered_state(state: ControlState, survivor: int, *, index: int, history: 
         stores=stores,
         plan=None,
         failovers={},
+        past_failovers={},
         voters=(survivor,),
         learners=(),
         ring=(RingMember(survivor, vnodes),),

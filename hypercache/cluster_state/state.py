@@ -217,6 +217,7 @@ class FailoverRecord(msgspec.Struct, frozen=True):
     confirmed: bool = False  # whether one of them has
     logged: tuple[tuple[int, LogPosition], ...] = ()  # by id, the members whose logs have the agreed history, and where it ends
     absent: int = 0  # the most ring members that were out of sync while a copy needed a source
+    declined: bool = False  # whether one of the awaited members will not confirm it; never below feature level 5
 
     @property
     def is_agreed(self) -> bool:
@@ -226,6 +227,18 @@ class FailoverRecord(msgspec.Struct, frozen=True):
     def covers(self, replicas: int) -> bool:
         """Return True if every copy that is in sync has the agreed history, in stores with this many replicas."""
         return self.is_agreed and replicas > self.absent
+
+
+class PastFailover(msgspec.Struct, frozen=True):
+    """A failed node that has caught up or was removed, while other members may still have its stale writes."""
+
+    node_id: int
+    holders: tuple[int, ...]  # the cache members that have been out of sync since then, sorted
+    absent: int  # as in `FailoverRecord`
+
+    def covers(self, holder: int, replicas: int) -> bool:
+        """Return True if a member's writes from the node are stale when a primary lacks them, in stores with this many replicas."""
+        return holder in self.holders and replicas > self.absent
 
 
 class Absence(msgspec.Struct, frozen=True):
@@ -323,6 +336,7 @@ class ControlState(msgspec.Struct, frozen=True):
     remotes: Mapping[str, Remote] = {}  # by name
     former_rings: tuple[FormerRing, ...] = ()  # oldest first; none below feature level 5
     any_slot_takers: tuple[int, ...] = ()  # the members whose current boots apply the changes of non-members, sorted
+    past_failovers: Mapping[int, PastFailover] = {}  # by the id of the failed node; none below feature level 5
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -402,6 +416,7 @@ class _Stored(msgspec.Struct, frozen=True):
     remotes: tuple[Remote, ...] = ()
     former_rings: tuple[FormerRing, ...] = ()
     any_slot_takers: tuple[int, ...] = ()
+    past_failovers: tuple[PastFailover, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -437,6 +452,7 @@ def encode_state(state: ControlState) -> bytes:
             remotes=tuple(state.remotes[name] for name in sorted(state.remotes)),
             former_rings=state.former_rings,
             any_slot_takers=state.any_slot_takers,
+            past_failovers=tuple(state.past_failovers[node_id] for node_id in sorted(state.past_failovers)),
         )
     )
 
@@ -477,4 +493,5 @@ def decode_state(data: bytes) -> ControlState:
         remotes={each.name: each for each in stored.remotes},
         former_rings=stored.former_rings,
         any_slot_takers=stored.any_slot_takers,
+        past_failovers={each.node_id: each for each in stored.past_failovers},
     )

@@ -187,7 +187,7 @@ def _default_failover_records(module: ModuleType) -> None:
         self: Any, keyspace: Any, replicator: Any, failover: Any, recorded: Any = None, inbound: Any = None, **named: Any
     ) -> None:
         if recorded is None:
-            recorded = SimpleNamespace(records={}, holds_back=lambda node_id: False)
+            recorded = SimpleNamespace(records={}, past={}, outcomes=lambda sender, replicas: {}, holds_back=lambda node_id: False)
         if inbound is None:
             inbound = SimpleNamespace(by_node=defaultdict(SimpleNamespace))
         current(self, keyspace, replicator, failover, recorded, inbound, **named)

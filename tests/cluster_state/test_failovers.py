@@ -6,7 +6,17 @@ import pytest
 
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, Code, Command, ConfirmFailover, MemberLevel, RemoveMember, SetMemberState
-from hypercache.cluster_state.state import ControlState, LogPosition, Member, MemberState, RingMember, decode_state, encode_state
+from hypercache.cluster_state.failovers import is_undecided
+from hypercache.cluster_state.state import (
+    ControlState,
+    LogPosition,
+    Member,
+    MemberState,
+    PastFailover,
+    RingMember,
+    decode_state,
+    encode_state,
+)
 
 
 def after(state: ControlState, *commands: Command) -> ControlState:
@@ -17,9 +27,9 @@ def after(state: ControlState, *commands: Command) -> ControlState:
     return state
 
 
-def failed(feature_level: int = 4) -> ControlState:
-    """Return three members, of which the first is down."""
-    members = {node: Member(node, "", state=MemberState.UP, boot=1, synced_boot=1) for node in (1, 2, 3)}
+def failed(feature_level: int = 4, size: int = 3) -> ControlState:
+    """Return some members, of which the first is down."""
+    members = {node: Member(node, "", state=MemberState.UP, boot=1, synced_boot=1) for node in range(1, size + 1)}
     ring = tuple(RingMember(node, 128) for node in members)
     return after(ControlState(1, members=members, ring=ring, feature_level=feature_level), SetMemberState(1, MemberState.DOWN))
 
@@ -65,3 +75,44 @@ def test_a_record_is_dropped_when_its_member_may_serve_again() -> None:
     state = after(confirmed(failed(), 2, 3), *(AddMember(node, "", boot=2) for node in (1, 2, 3)))
     assert 1 in state.failovers
     assert 1 not in after(state, SetMemberState(1, MemberState.UP)).failovers
+
+
+def declined(state: ControlState, replica: int) -> ControlState:
+    return after(state, ConfirmFailover(1, state.failovers[1].version, replica, 1, declines=True))
+
+
+def test_a_record_is_undecided_until_all_confirm_it_or_one_declines() -> None:
+    state = confirmed(failed(5), 2)
+    states = [state, confirmed(state, 3), declined(state, 3), failed(4)]
+    assert [is_undecided(each, each.failovers[1]) for each in states] == [True, False, False, False]
+    assert not declined(state, 3).failovers[1].covers(3)
+
+
+def two_failed(feature_level: int = 5) -> ControlState:
+    return after(failed(feature_level, size=5), SetMemberState(2, MemberState.DOWN))
+
+
+@pytest.mark.parametrize("command", [SetMemberState(1, MemberState.UP), RemoveMember(1)], ids=["in sync", "removed"])
+@pytest.mark.parametrize("replicas", [(), (3, 4, 5)], ids=["undecided", "agreed"])
+def test_a_past_failover_lasts_until_the_other_failed_member_is_in_sync(command: Command, replicas: tuple[int, ...]) -> None:
+    state = after(confirmed(two_failed(), *replicas), command)
+    assert state.past_failovers == {1: PastFailover(1, (2,), 2)}
+    assert [state.past_failovers[1].covers(*each) for each in ((2, 3), (2, 2), (3, 3))] == [True, False, False]
+    assert after(state, SetMemberState(2, MemberState.UP)).past_failovers == {}
+
+
+def test_there_is_no_past_failover_after_a_decline_or_below_level_5() -> None:
+    for state in (declined(two_failed(), 3), confirmed(two_failed(4), 3, 4, 5)):
+        assert after(state, SetMemberState(1, MemberState.UP)).past_failovers == {}
+
+
+def test_a_past_failover_ends_when_a_copy_may_have_had_no_source() -> None:
+    state = after(two_failed(), SetMemberState(1, MemberState.UP), AddMember(3, "", boot=2), AddMember(4, "", boot=2))
+    assert 1 in state.past_failovers
+    assert after(state, MemberLevel(3, 2)).past_failovers == {}
+
+
+def test_a_past_failover_ends_when_both_nodes_of_a_ring_have_restarted() -> None:
+    state = after(confirmed(failed(5, size=2), 2), AddMember(3, "", boot=1), SetMemberState(1, MemberState.UP))
+    assert state.past_failovers == {1: PastFailover(1, (3,), 1)}
+    assert after(state, AddMember(1, "", boot=2), AddMember(2, "", boot=2), MemberLevel(2, 2)).past_failovers == {}

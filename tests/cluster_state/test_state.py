@@ -38,6 +38,7 @@ from hypercache.cluster_state.state import (
     Layout,
     LogPosition,
     MemberState,
+    PastFailover,
     Remote,
     RingMember,
     Role,
@@ -122,6 +123,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         remotes={"west": Remote("west", 9, Role.SOURCE, ("10.1.0.1:7380",))},
         former_rings=(FormerRing(5, state.ring, Layout(("db1",)), 3),),
         any_slot_takers=(2,),
+        past_failovers={2: PastFailover(2, (3,), 2)},
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

@@ -201,6 +201,35 @@ def test_the_second_node_of_a_minority_takes_no_part_in_the_failover_of_the_firs
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
+def test_a_node_that_is_marked_down_first_does_not_deliver_the_writes_of_the_second():
+    cluster = started(5)
+    keys = keys_of(cluster, 3, 1, 2)
+    cut_off(cluster, 1, 2)
+    write_on_both_sides(cluster, keys, 3)
+    cluster.run(0.3)
+    heal_in_time(cluster)
+    with patch.object(cluster.node(1).sharding, "must_fail_over", bool):
+        cluster.wait(lambda: not cluster.state.members[2].is_alive, step=0.001)
+        cluster.run(5.0)
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
+def test_a_node_that_is_not_in_sync_gets_no_minority_writes():
+    cluster = started(5)
+    keys = keys_of(cluster, 3, 1, 2)
+    cluster.kill(2, durable=True)
+    cluster.wait(lambda: not cluster.state.members[2].is_alive)
+    cluster.run(0.5)
+    cluster.partition([1, 2], [3, 4, 5])
+    cluster.world.log.election_seconds = 8.0, 8.1
+    cluster.start(2)
+    cut_off(cluster, 1, 2)
+    write_on_both_sides(cluster, keys, 3)
+    cluster.run(1.0)
+    cluster.heal()
+    assert copies(cluster, keys) == [MAJORITY] * 3
+
+
 def test_a_node_does_not_step_down_while_its_writes_may_have_to_be_discarded():
     cluster = started()
     keys, sharding = keys_of(cluster, 2), cluster.node(1).sharding

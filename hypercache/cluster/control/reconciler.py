@@ -447,7 +447,8 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
-            log = _log.debug if isinstance(command, ReportUnsaved | ReportPlugins | ForgetRings) else _log.info
+            is_routine = isinstance(command, ReportUnsaved | ReportPlugins | ForgetRings)
+            log = _log.debug if is_routine or (isinstance(command, ConfirmFailover) and command.declines) else _log.info
             log("cluster change: {what}", what=_describe(command, self._state()))
         else:
             self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
@@ -500,7 +501,8 @@ def _describe(command: Command, state: ControlState) -> str:
     if isinstance(command, MemberLevel):
         return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
     if isinstance(command, ConfirmFailover):
-        return f"node {state.format_nodes(command.replica)} confirms the failover of node {state.format_nodes(command.node_id)}"
+        verb = "has no agreed history of" if command.declines else "confirms the failover of"
+        return f"node {state.format_nodes(command.replica)} {verb} node {state.format_nodes(command.node_id)}"
     if isinstance(command, ReportUnsaved):
         return f"node {state.format_nodes(command.node_id)} has {'some' if command.since_ms else 'no'} unsaved changes"
     if isinstance(command, ReportPlugins):

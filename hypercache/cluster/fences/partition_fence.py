@@ -162,9 +162,12 @@ class PartitionFence(Sink):
         """Look for a minority write (`Sink`). The replicator sends these changes only at the end of the iteration."""
         if self._has_writes or store.level != ASYNC or merges_all_writes(store):
             return
-        primaries = self._ring.committed.of(store.name).primaries_by(self._replicator.replicas_of(store))
-        if any(has_hash_tag(key) and primaries[slot_of(key)] != self._ring.own_id for key in (*whole, *deadlines)):
-            self._note_writes()
+        slots = [slot_of(key) for key in (*whole, *deadlines) if has_hash_tag(key)]
+        # A slot becomes this node's own only when the failover of its old primary has ended.
+        for view in (self._ring.committed, *self._replication.failover.pending_views().values()):
+            primaries = view.of(store.name).primaries_by(self._replicator.replicas_of(store))
+            if any(primaries[slot] != self._ring.own_id for slot in slots):
+                self._note_writes()
 
     def _note_writes(self) -> None:
         if not self._has_writes:
@@ -222,7 +225,8 @@ class PartitionFence(Sink):
             self.report_due()
         knows_failover = is_current and not self._is_in_sync()
         self._has_failed_over |= knows_failover
-        if knows_failover or response.is_cut_off:
+        # A member that is not in sync would pass them on as soon as it has reconnected.
+        if knows_failover or (response.is_cut_off and node_id in self._ring.committed.live):
             self._released.add(node_id)
             self._replication.withholding_changed()
 

@@ -7,6 +7,8 @@ end up with the longest history that any of them has, which includes every write
 A replica that has a part of a transaction, or is too far behind for that, reports itself as not in sync if another one is. It is
 then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
 arrive later (`hypercache.replication.sync.stale_writes`).
+
+A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ class FailedNode(msgspec.Struct, eq=False):
     responses: list[FailoverResponse] = []
     supplied: set[int] = set()  # the replicas for which the keys that they lack were queued
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
-    timeout: Any = None
+    timeout: Any = None  # logs a warning
 
 
 class Failover:
@@ -104,12 +106,22 @@ class Failover:
     @property
     def pending(self) -> set[int]:
         """The failed members whose slots this node must not serve yet."""
-        return {node_id for node_id, failed in self.failed.items() if failed.outcome in (Outcome.PENDING, Outcome.BEHIND)}
+        return set(self.pending_views())
+
+    def pending_views(self) -> dict[int, View]:
+        """Return each member of `pending` with the last committed view in which it was in sync."""
+        return {each.node_id: each.view for each in self.failed.values() if each.outcome in (Outcome.PENDING, Outcome.BEHIND)}
 
     @property
     def is_behind(self) -> bool:
         """Whether this node must be marked as not in sync, so that another replica is promoted."""
         return any(failed.outcome is Outcome.BEHIND for failed in self.failed.values())
+
+    def outcome_of(self, node_id: int, version: int) -> Outcome:
+        """Return the outcome for a member that has been out of sync since a ring version. It is UNKNOWN without a failover."""
+        if version > self._committed.version:
+            return Outcome.PENDING
+        return self.failed[node_id].outcome if node_id in self.failed else Outcome.UNKNOWN
 
     def has_complete_units(self, node_id: int) -> bool:
         """Return True if a member has not failed, and all its changes have arrived here in units."""
@@ -143,6 +155,9 @@ class Failover:
             failed.awaited &= after.live
             if node_id in after.live or own not in after.live:
                 self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
+            elif failed.outcome is Outcome.BEHIND and after.live == {own}:
+                # The last node that is in sync cannot step down.
+                self._finish_unknown(failed)
             else:
                 self._decide(failed)
         if own in before.live and own in after.live:
@@ -160,7 +175,7 @@ class Failover:
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog())
         self.failed[node_id] = failed
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
-        failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._time_out, failed)
+        failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._warn_of_delay, failed)
         for peer in sorted(failed.awaited):
             self._request(failed, peer)
         self._decide(failed)
@@ -184,16 +199,14 @@ class Failover:
             failed.outcome = Outcome.BEHIND
             self._clock.callLater(0, self.on_behind)
         else:
-            _log.warn("no replica was in sync with failed node {id}; its last transactions may be incomplete", id=failed.node_id)
-            self._finish(failed, Outcome.UNKNOWN)
+            self._finish_unknown(failed)
 
-    def _time_out(self, failed: FailedNode) -> None:
-        links = map(self._replicator.link_to, failed.awaited)
-        if any(link is not None and self._clock.seconds() < link.busy_until for link in links):
-            # The replica may be applying the failed member's last transaction.
-            failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._time_out, failed)
-            return
-        _log.warn("the failover of node {id} did not finish in time; serving its slots from local data", id=failed.node_id)
+    def _warn_of_delay(self, failed: FailedNode) -> None:
+        for peer in sorted(failed.awaited):
+            _log.warn("the failover of node {id} waits until node {peer} responds or is marked down", id=failed.node_id, peer=peer)
+
+    def _finish_unknown(self, failed: FailedNode) -> None:
+        _log.warn("no replica was in sync with failed node {id}; its last transactions may be incomplete", id=failed.node_id)
         self._finish(failed, Outcome.UNKNOWN)
 
     def _finish(self, failed: FailedNode, outcome: Outcome) -> None:

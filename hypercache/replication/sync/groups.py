@@ -207,7 +207,7 @@ class SyncGroups:
         catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores, has_failed=self._has_failed)
         catch_up.on_in_sync.subscribe(self._on_in_sync)
         catch_up.on_complete.subscribe(lambda: self.caught_up())
-        handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores)
+        handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores, store=name or "")
         handover.changed.subscribe(self.publish)
         return Group(ring, catch_up, handover)
 

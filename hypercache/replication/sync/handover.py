@@ -6,7 +6,8 @@ it has applied the same ring and sent every change (`hypercache.replication.sync
 order. That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
-The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead.
+The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead, except while this node serves on its
+own suspicion: it is then cut off from the majority, which could have marked a silent replica down.
 
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
 old primary, so that an empty node does not answer for keys that another node holds.
@@ -61,6 +62,7 @@ class Handover:
 
     Args:
         stores: returns the stores that ``ring`` places.
+        store: the store whose own view ``ring`` shows; empty for the sharded stores.
 
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
@@ -80,6 +82,7 @@ class Handover:
         *,
         clock: IReactorTime,
         stores: Callable[[], list[str]],
+        store: str = "",
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
@@ -89,6 +92,7 @@ class Handover:
         self.holding = False
         self._ring = ring
         self._stores = stores
+        self._store = store
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._failover = failover
@@ -153,7 +157,8 @@ class Handover:
 
     def _ring_changed(self, old: View, new: View) -> None:
         """Find the slots that this node has gained, and their old primaries."""
-        own, up = new.own_id, new.live | new.syncing | self._failover.pending
+        failed = self._failover.pending_views() if new is self._ring.committed else {}
+        own, up = new.own_id, (new.live | new.syncing) - self._failover.pending | failed.keys()
         owned, before = int.from_bytes(new.owned), self._by_source
         gained = owned & ~int.from_bytes(old.owned)
         self._reclaimed &= ~gained
@@ -163,6 +168,9 @@ class Handover:
         known = _unsynced_replicas(old)
         for source, slots in _unsynced_replicas(new).items():
             added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
+        for source, view in failed.items():
+            # They may have had another primary since, or none.
+            added[source] = added.get(source, 0) | owned & view.of(self._store).served_by((source,))
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
         if self._by_source != before or new.unsharded != old.unsharded:
@@ -247,7 +255,7 @@ class Handover:
         ``pulled`` and ``records`` are the job's slots and the node's synced records when the timer started.
         """
         job, link = self._jobs.get(source), self._anti_entropy.replicator.link_to(source)
-        # A failover has its own timeout, and has added the old primary's other slots since this timer started.
+        # A failover has no time limit, and has added the old primary's other slots since this timer started.
         if source in self._failover.pending or (link is not None and self._clock.seconds() < link.busy_until):
             self._start_timer(source, pulled)
             return

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from hypercache.cluster_state.commands import ConfirmFailover
-from hypercache.cluster_state.failovers import may_serve
+from hypercache.cluster_state.failovers import is_undecided, may_serve
 from hypercache.cluster_state.state import ControlState
 from hypercache.listeners import Listeners
 from hypercache.replication.sync.failover import Outcome
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.cluster_state.state import FailoverRecord, LogPosition
+    from hypercache.cluster_state.state import FailoverRecord, LogPosition, PastFailover
     from hypercache.replication.sync.failover import Failover
 
     # The position up to which the log is durable; False if it is not, and None until that is known.
@@ -73,9 +73,25 @@ class RecordedFailovers:
         return self._state().failovers
 
     @property
+    def past(self) -> Mapping[int, PastFailover]:
+        """By failed node, the failovers whose records have ended."""
+        return self._state().past_failovers
+
+    @property
     def cache_nodes(self) -> int:
         """The number of cache nodes in the cluster."""
         return sum(member.may_vote for member in self._state().members.values())
+
+    def outcomes(self, sender: int, replicas: int) -> dict[int, Outcome]:
+        """Return, by failed node, what the state says about its writes that a member sends to a store with this many replicas."""
+        state = self._state()
+        found = {each.node_id: Outcome.IN_SYNC for each in self.past.values() if each.covers(sender, replicas)}
+        for record in self.records.values():
+            if record.covers(replicas):
+                found[record.node_id] = Outcome.IN_SYNC
+            elif is_undecided(state, record) and self._own_id not in record.awaited:
+                found[record.node_id] = Outcome.PENDING
+        return found
 
     def has_failed(self) -> bool:
         """Return True if there is a record of this node."""
@@ -102,11 +118,13 @@ class RecordedFailovers:
         return not own.may_be_primary and record.is_agreed and own.node_id in dict(record.logged) and self.has_log()
 
     def next_report(self) -> ConfirmFailover | None:
-        """Return a confirmation that the records lack from this node, which must be in sync."""
+        """Return a report that the records lack from this node, which must be in sync."""
         own = self._own_id
         for node_id, record in sorted(self.records.items()):
-            failed, is_awaited = self._failover.failed.get(node_id), own in record.awaited
-            if is_awaited and (failed is None or failed.outcome is not Outcome.IN_SYNC):
+            outcome, is_awaited = self._failover.outcome_of(node_id, record.version), own in record.awaited
+            if is_awaited and outcome is Outcome.UNKNOWN and is_undecided(self._state(), record):
+                return ConfirmFailover(node_id, record.version, own, self._boot, declines=True)
+            if is_awaited and outcome is not Outcome.IN_SYNC:
                 continue
             if is_awaited or (record.is_agreed and own not in dict(record.logged)):
                 logged = self._sync_log(node_id)

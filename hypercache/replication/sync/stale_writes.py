@@ -4,7 +4,8 @@ Such a write is recognized by its stamp: the failed node issued it, and it is la
 key of an old transaction next to the keys of newer ones. Instead the slot's primary writes its own version again with a later
 stamp, which replaces the stale write in every memory and on every disk. The other replicas refuse it until then.
 
-A node knows of a failover because it took part in it, or from the cluster state (`hypercache.cluster_state.failovers`).
+A node knows of a failover because it took part in it, or from the cluster state (`hypercache.cluster_state.failovers`). That
+also names the members that may still have stale writes after the failed node has caught up.
 
 Writes are still merged if they cannot tear a transaction or the store asks for it: with a conflict resolver, with a storage tier,
 and, under ``on_partition = "serve"``, keys without a hash tag that a store has accepted during a partition, unless it is exclusive.
@@ -97,24 +98,24 @@ class StaleWrites:
     def is_unannounced(self, link: PeerLink) -> bool:
         """Return True if this node cannot judge a member's writes yet.
 
-        The member has restarted, but is still a primary in this node's ring; or this node has restarted since the failover; or it
-        has minority writes, among which its clients would see parts of the member's transactions.
+        The member has restarted, but is still a primary in this node's ring; or its failover is running, and it may have the writes
+        of a node that fails next; or this node has restarted since the failover; or it has minority writes, among which its
+        clients would see parts of the member's transactions.
         """
-        if self._recorded.holds_back(link.node_id) or self._replicator.withholds(link.node_id):
+        node_id = link.node_id
+        if node_id in self._failover.pending or self._recorded.holds_back(node_id) or self._replicator.withholds(node_id):
             return True
         committed = self._replicator.ring.committed
-        is_live = link.node_id in committed.live and committed.own_id in committed.live
-        boot = self._failover.boot_of(link.node_id) if is_live else None
+        is_live = node_id in committed.live and committed.own_id in committed.live
+        boot = self._failover.boot_of(node_id) if is_live else None
         return boot is not None and link.boot > boot
 
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """Like `accepts`, for a unit. During its failover, a member's position here must not change at all."""
-        if not self._screen(link.node_id):
-            return not self.is_unannounced(link)
-        failed = self._failover.failed.get(link.node_id)
-        if failed is not None and failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
+        has_failed = self._screen(link.node_id)
+        if self.is_unannounced(link):
             return False
-        accepted = [self.accepts_single(link, message, extension.stamp) for message, extension in parts]
+        accepted = [self.accepts_single(link, message, extension.stamp) for message, extension in parts] if has_failed else ()
         return all(accepted)
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
@@ -132,20 +133,20 @@ class StaleWrites:
         """Supersede the stale writes among some (key, stamp) pairs. Returns False if any remain, so that none may be applied."""
         if self.is_unannounced(link):
             return False
-        failures, ring, store = self._failover.failed, self._replicator.ring, self._keyspace.by_name(name, create=True)
-        records = self._recorded.records
-        if not (failures or records) or link.node_id in ring.committed.live or store is None:
+        ring, store = self._replicator.ring, self._keyspace.by_name(name, create=True)
+        if store is None or link.node_id in ring.committed.live:
+            return True
+        count = self._replicator.replicas_of(store)
+        outcomes = self._recorded.outcomes(link.node_id, count)
+        outcomes |= {failed.node_id: failed.outcome for failed in self._failover.failed.values()}
+        if not outcomes:
             return True
         accepted = True
         may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
-        count = self._replicator.replicas_of(store)
         primaries = [view.of(name).primaries_by(count) for view in (ring.view, ring.committed)]
         for key, stamp in versions:
             origin = origin_of(stamp)
-            if origin in failures:
-                outcome = failures[origin].outcome
-            else:
-                outcome = Outcome.IN_SYNC if origin in records and records[origin].covers(count) else Outcome.UNKNOWN
+            outcome = outcomes.get(origin, Outcome.UNKNOWN)
             if outcome is Outcome.UNKNOWN or not store.is_later(key, stamp):
                 continue
             if outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
@@ -164,8 +165,9 @@ class StaleWrites:
         """Return True if a later version of a key from a failed node must be discarded rather than merged."""
         count, slot = self._replicator.replicas_of(store), slot_of(key)
         committed = self._replicator.ring.committed.of(store.name)
-        if merges_all_writes(store):
+        if merges_all_writes(store) or committed.primaries_by(count)[slot] not in committed.live:
             return False
+        is_atomic = not self.merges_partitions or committed.exclusive or has_hash_tag(key)
         failed, record = self._failover.failed.get(origin), self._recorded.records.get(origin)
         if failed is not None and committed.own_id in failed.view.of(store.name).holders(slot, count):
             view, boot = failed.view.of(store.name), failed.boot
@@ -173,11 +175,10 @@ class StaleWrites:
         elif record is not None and record.covers(count):
             view, boot, is_pair = committed, record.boot, self._recorded.cache_nodes <= _PAIR
         else:
-            # The failed node may have the only copy.
-            return False
-        if committed.primaries_by(count)[slot] not in committed.live:
-            return False
-        if not self.merges_partitions or view.exclusive or committed.exclusive or has_hash_tag(key):
+            # Without a past failover, the failed node may have the only copy. With one, it may have been cut off again since.
+            past = self._recorded.past.get(origin)
+            return is_atomic and past is not None and past.covers(link.node_id, count)
+        if is_atomic or view.exclusive:
             return True
         if link.node_id != origin:
             # Both may have been on the same side of a partition.

@@ -1,0 +1,255 @@
+"""A second replica is silent or absent during a failover (consistency.md, rules 20 and 21)."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from hypercache.cluster_state.commands import MemberLevel
+from hypercache.cluster_state.failovers import is_undecided
+from hypercache.replication.sync.failover import Outcome
+from hypercache.slots import slot_of
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write
+
+pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots]
+
+SLOW_ELECTION = 6.0, 6.1
+
+
+def bystanders(bank):
+    return [number for number in bank.world.hosts if number not in bank.replicas]
+
+
+def five_nodes(sharding, *settings):
+    """Return a bank whose leader is no replica of the accounts."""
+    bank = Bank(sharding, *settings, size=5)
+    log = bank.world.log
+    log.transfer(log.members[log.leader], bystanders(bank)[0])
+    bank.run(1.0)
+    return bank
+
+
+def replication(bank, number):
+    return bank.node(number).sharding.replication
+
+
+def serves(bank, number):
+    owned = bank.node(number).keyspace.stores["default"].owned
+    return owned is None or bool(owned[slot_of(bank.accounts[0].encode())])
+
+
+def await_failure(bank, number):
+    bank.wait(lambda: not bank.state.members[number].may_be_primary, step=0.001)
+
+
+def assert_waits(bank, number, seconds):
+    for _ in range(int(seconds / 0.05)):
+        bank.run(0.05)
+        assert not serves(bank, number)
+
+
+def hide_a_write_on_the_third(bank):
+    """Kill the primary with a transfer that only the third replica has. That one does not learn of the failure."""
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100])
+    bank.world.log.lagging.add(bank.third)
+    bank.kill(bank.first)
+    await_failure(bank, bank.first)
+    bank.run(0.05)
+
+
+# A silent replica
+
+
+@both
+def test_a_failover_waits_until_a_silent_replica_is_marked_down(sharding):
+    bank = five_nodes(sharding)
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.run(0.1)
+    bank.kill(bank.first, durable=True)
+    bank.run(1.0)
+    bank.pause(bank.third)
+    await_failure(bank, bank.first)
+    bank.run(0.05)
+    bank.world.log.election_seconds = SLOW_ELECTION
+    bank.world.log.depose()
+    assert_waits(bank, bank.second, 5.0)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(bank.first)
+    bank.resume(bank.third)
+    await_balances(bank, [100, 95, 105])
+
+
+@both
+def test_a_failover_waits_for_a_replica_that_lags_in_the_log(sharding):
+    bank = five_nodes(sharding)
+    hide_a_write_on_the_third(bank)
+    assert_waits(bank, bank.second, 8.0)
+    bank.world.log.lagging.clear()
+    assert bank.balances(bank.successor()) == [70, 130, 100]
+
+
+@both
+def test_a_node_that_has_refused_to_serve_still_waits_for_the_failover(sharding):
+    bank = five_nodes(sharding, "cluster.on_partition=refuse")
+    hide_a_write_on_the_third(bank)
+    bank.partition([bank.second], [bank.world.log.leader])
+    bank.wait(lambda: bank.node(bank.second).sharding.ring.refusing)
+    bank.heal()
+    assert_waits(bank, bank.second, 2.0)
+    assert not bank.node(bank.second).sharding.serving.texts()
+    bank.world.log.lagging.clear()
+    assert bank.balances(bank.successor()) == [70, 130, 100]
+
+
+def test_the_last_node_serves_and_discards_the_stale_write_when_its_majority_returns():
+    bank = Bank("on")
+    log = bank.world.log
+    log.transfer(log.members[log.leader], bank.second)
+    bank.run(1.0)
+    fail_with_a_stale_write(bank)
+    log.lagging.add(bank.third)
+    await_failure(bank, bank.first)
+    bank.kill(bank.third)
+    log.lagging.clear()
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.run(5.0)
+    bank.start(bank.first)
+    await_balances(bank, [100, 95, 105])
+
+
+def test_a_node_that_is_cut_off_serves_although_the_failed_node_has_returned_on_its_side():
+    bank = five_nodes("on")
+    hide_a_write_on_the_third(bank)
+    bank.start(bank.first)
+    bank.wait(lambda: bank.first in bank.node(bank.second).sharding.ring.committed.syncing)
+    bank.partition([bank.first, bank.second], [bank.third, *bystanders(bank)])
+    bank.wait(lambda: serves(bank, bank.second), seconds=3)
+
+
+def test_the_writes_of_a_node_that_is_cut_off_during_a_failover_are_minority_writes():
+    bank = five_nodes("on")
+    hide_a_write_on_the_third(bank)
+    bank.world.log.election_seconds = SLOW_ELECTION
+    bank.world.log.depose()
+    bank.partition([bank.second], [bank.third, *bystanders(bank)])
+    bank.world.log.lagging.clear()
+    bank.wait(lambda: serves(bank, bank.second))
+    bank.transfer(bank.second, 1, 2, 5)
+    bank.heal()
+    bank.wait(lambda: bank.world.log.leader)
+    bank.start(bank.first)
+    await_balances(bank, [70, 130, 100])
+
+
+@both
+@pytest.mark.parametrize("other", ["stays", "steps down"])
+def test_a_replica_that_is_behind_serves_only_if_no_other_node_is_in_sync(sharding, other):
+    bank = Bank(sharding)
+    log = bank.world.log
+    log.transfer(log.members[log.leader], bank.second)
+    bank.run(1.0)
+    replication(bank, bank.third).inbound.backlog_bytes = 0
+    hide_a_write_on_the_third(bank)
+    with patch.object(bank.node(bank.second).sharding, "is_fit", lambda: True):
+        log.lagging.clear()
+        bank.wait(lambda: replication(bank, bank.second).failover.is_behind)
+        assert_waits(bank, bank.second, 5.0)
+        if other == "steps down":
+            log.append(MemberLevel(bank.third, 1, level=False))
+            bank.run(0.1)
+            assert not replication(bank, bank.second).failover.pending
+    assert bank.successor() == (bank.third if other == "stays" else bank.second)
+
+
+# A replica that returns late
+
+
+def fail_two_replicas(bank, holder, fault):
+    """Kill the primary without its data, and fail the only other node that has its last transfer."""
+    bank.stall(*(number for number in bank.replicas[1:] if number not in (0, holder)))
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.wait(lambda: bank.balances(holder) == [70, 130, 100])
+    bank.kill(bank.first)
+    bank.pause(holder) if fault == "pause" else bank.kill(holder, durable=True)
+    await_failure(bank, holder)
+
+
+@both
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_stale_write_does_not_return_with_a_replica_after_its_primary_has_lost_it(sharding, fault):
+    bank = five_nodes(sharding)
+    fail_two_replicas(bank, bank.second, fault)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(bank.first)
+    await_in_sync(bank, bank.first)
+    bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
+    await_balances(bank, [100, 95, 105])
+    assert not bank.state.past_failovers
+
+
+@both
+def test_a_late_replica_with_the_only_copy_keeps_it(sharding):
+    bank = Bank(sharding, "replication.replicas=2", size=5)
+    fail_two_replicas(bank, bank.second, "kill")
+    bank.start(bank.first)
+    await_in_sync(bank, bank.first)
+    bank.start(bank.second)
+    await_balances(bank, [70, 130, 100])
+
+
+def test_a_late_replica_merges_the_keys_without_a_hash_tag():
+    bank = five_nodes("on")
+    assert slot_of(b"bank") == slot_of(bank.accounts[0].encode())
+    bank.stall(bank.third)
+    assert bank.ask(bank.first, "SET", "bank", "kept") == b"OK"
+    fail_two_replicas(bank, bank.second, "kill")
+    bank.start(bank.first)
+    await_in_sync(bank, bank.first)
+    bank.start(bank.second)
+    await_balances(bank, [100, 100, 100])
+    assert bank.ask(bank.first, "GET", "bank") == b"kept"
+
+
+# A node that takes no part in the failover
+
+
+@both
+def test_a_node_that_has_caught_up_takes_no_stale_write_before_the_failover_is_confirmed(sharding):
+    bank = five_nodes(sharding)
+    bank.partition([bank.first], [number for number in bank.running() if number != bank.first])
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.pause(bank.first)
+    bank.kill(bank.second)
+    with patch.object(bank.node(bystanders(bank)[1]).sharding, "failover_report", lambda: None):
+        bank.transfer(bank.successor(), 1, 2, 5)
+        bank.start(bank.second)
+        await_in_sync(bank, bank.second)
+        bank.heal()
+        bank.resume(bank.first)
+        bank.run(5.0)
+        assert bank.balances(bank.second) == [100, 95, 105]
+    await_balances(bank, [100, 95, 105])
+
+
+@pytest.mark.parametrize("cause", ["stepped down", "no replica in sync"])
+def test_the_members_decline_a_failover_that_they_cannot_confirm(cause):
+    bank = Bank("on")
+    if cause == "stepped down":
+        bank.stop(bank.first)
+    else:
+        for number in bank.replicas[1:]:
+            replication(bank, number).inbound.by_node[bank.first].torn = True
+        bank.kill(bank.first)
+    await_failure(bank, bank.first)
+    bank.wait(lambda: not is_undecided(bank.state, bank.state.failovers[bank.first]), seconds=1)
+    assert bank.state.failovers[bank.first].declined
+
+
+def test_a_node_does_not_decline_a_failover_that_its_ring_does_not_show_yet():
+    bank = Bank("on")
+    failover, version = replication(bank, bank.second).failover, bank.state.ring_version
+    assert [failover.outcome_of(bank.first, each) for each in (version, version + 1)] == [Outcome.UNKNOWN, Outcome.PENDING]
