@@ -120,6 +120,11 @@ class ClusterSettings(_Section, frozen=True):
     max_feature_level: Annotated[int, Spec(max=FEATURE_LEVEL_MAX)] = 0
     busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = limits.BUSY_TIMEOUT_SECONDS
 
+    @property
+    def suspicion_seconds(self) -> float:
+        """The shortest silence after which a member is suspected."""
+        return self.heartbeat + limits.SUSPICION_PAUSE_SECONDS
+
 
 class AdminSettings(_Section, frozen=True):
     """``[admin]``: the HTTP admin port."""

@@ -68,6 +68,11 @@ class RingView:
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
         self.needs_majority = False  # whether an exclusive store is served only on the side of the majority
 
+    @property
+    def is_in_sync(self) -> bool:
+        """Whether the cluster knows that this boot of the node has all its data."""
+        return self.own_id in self.committed.live
+
     def boot_of(self, node_id: int) -> int | None:
         """Return a member's committed boot number, or None if it is no member."""
         member = self._members.get(node_id)

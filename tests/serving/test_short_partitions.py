@@ -8,6 +8,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from hypercache.cluster_state.commands import MemberLevel
+from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.episodes import long_script
 from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
@@ -194,7 +195,7 @@ def test_the_second_node_of_a_minority_takes_no_part_in_the_failover_of_the_firs
     write_on_both_sides(cluster, keys, 3)
     cluster.run(0.3)
     heal_in_time(cluster)
-    with patch.object(cluster.node(2).sharding.partition_fence, "_ask_members"):
+    with patch.object(cluster.node(2).sharding.partition_fence, "_send_requests"):
         cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.001)
         cluster.run(1.5)
         assert all(cluster.state.members[each].may_be_primary for each in (3, 4, 5))
@@ -210,7 +211,10 @@ def test_a_node_that_is_marked_down_first_does_not_deliver_the_writes_of_the_sec
     heal_in_time(cluster)
     with patch.object(cluster.node(1).sharding, "must_fail_over", bool):
         cluster.wait(lambda: not cluster.state.members[2].is_alive, step=0.001)
-        cluster.run(5.0)
+        cluster.run(1.0)
+        # As in its catch-up, unless other slots delay that.
+        RecordTransfer(cluster.node(2).sharding.replication.anti_entropy, 3, "default", keys, lambda *_: None, urgent=True)
+        cluster.run(4.0)
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
@@ -226,6 +230,7 @@ def test_a_node_that_is_not_in_sync_gets_no_minority_writes():
     cut_off(cluster, 1, 2)
     write_on_both_sides(cluster, keys, 3)
     cluster.run(1.0)
+    assert cluster.node(2).keyspace.stores["default"].record(keys[2]) is None
     cluster.heal()
     assert copies(cluster, keys) == [MAJORITY] * 3
 
@@ -236,7 +241,7 @@ def test_a_node_does_not_step_down_while_its_writes_may_have_to_be_discarded():
     cut_off(cluster, 1)
     write_on_both_sides(cluster, keys, 2)
     heal_in_time(cluster)
-    with patch.object(sharding.partition_fence, "_ask_members"), patch.object(sharding, "is_fit", bool):
+    with patch.object(sharding.partition_fence, "_send_requests"), patch.object(sharding, "is_fit", bool):
         cluster.wait(lambda: cluster.world.log.leader)
         cluster.run(1.0)
     assert copies(cluster, keys) == [MAJORITY] * 3
@@ -284,7 +289,7 @@ def test_a_node_that_is_the_last_one_in_sync_fails_over_only_once():
     heal_in_time(cluster)
     fence = cluster.node(1).sharding.partition_fence
     cluster.wait(fence.must_fail_over)
-    with patch.object(fence, "_ask_members"):
+    with patch.object(fence, "_send_requests"):
         for number in (2, 3):
             cluster.world.log.append(MemberLevel(number, 1, level=False))
         cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.001)

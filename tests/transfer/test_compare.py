@@ -169,7 +169,7 @@ def test_each_key_counts_once_although_all_nodes_list_it_and_its_store_has_a_num
     assert (result.keys, result.differences) == (4, {"missing": 1})
 
 
-def test_sharded_store_and_an_unsharded_one_are_read_through_any_port(tmp_path_factory):
+def test_sharded_and_unsharded_stores_are_read_through_any_port(tmp_path_factory):
     with ProcessCluster(tmp_path_factory.mktemp("source")) as source, ProcessCluster(tmp_path_factory.mktemp("target")) as empty:
         nodes, target = source.form(), empty.add().resp_port
         run(nodes[0].resp_port, "HYPERCACHE.STORE CREATE wide SHARDING on; HYPERCACHE.STORE MAP 1 wide")

@@ -551,10 +551,10 @@ class ControlPlane:
             self.consensus.hung_up(link.node_id)
             self._log_leadership()
 
-    def member_heard(self, node_id: int) -> None:
+    def traffic_resumed(self, node_id: int) -> None:
         """Handle a member's first traffic after a silence."""
         if self._reconciler is not None:
-            self._reconciler.heard(node_id)
+            self._reconciler.traffic_resumed(node_id)
 
     def reaches(self, node_id: int) -> bool:
         """Return True for this node, and for a member that is linked and not suspected."""

@@ -215,14 +215,14 @@ class Reconciler:
     def set_cut_off(self, *, is_cut_off: bool) -> None:
         """Record whether this node is cut off from the majority.
 
-        After that, it gives the members time to be heard before it marks one down. They may all have been cut off from each other,
+        After that, it gives the members time to reconnect before it marks one down. They may all have been cut off from each other,
         and the failover of one that returns a moment later would discard writes that no majority has replaced.
         """
         if self._is_cut_off and not is_cut_off:
             self._suspicions_count_from = self._clock.seconds() + SUSPICION_PAUSE_SECONDS
         self._is_cut_off = is_cut_off
 
-    def heard(self, node_id: int) -> None:
+    def traffic_resumed(self, node_id: int) -> None:
         """Stop suspecting a member at once if this node is cut off. It would run the member's commands on the minority's data."""
         if self._is_cut_off and node_id in self.suspects:
             self._detector.record_arrival(node_id, self._clock.seconds())

@@ -7,7 +7,7 @@ So from its first minority write, a node exchanges no data with a member until a
 
 - The member is cut off too. It gets the changes, and then has minority writes itself.
 - The member has applied the node's failover. If it has had a majority all along, the node proposes that failover.
-- A majority of the voters were cut off, stalled or restarted meanwhile. No side can claim to be the majority, so all are merged.
+- A majority of the voters were cut off, stalled or restarted in that time. No side can claim to be the majority, so all are merged.
 
 Without minority writes, it only waits until its ring is as new as that of a member that it has suspected. If it was replaced, its
 clients would otherwise see the successor's changes among its own unreplicated ones.
@@ -102,12 +102,12 @@ class PartitionFence(Sink):
         return SyncHandler(PartitionRequest, self._respond)
 
     def stop(self) -> None:
-        """Stop asking the members."""
+        """Stop sending requests."""
         self._periodic.stop()
 
     def has_minority_writes(self) -> bool:
         """Return True if this node has minority writes, and the members would still merge them."""
-        return self._has_writes and self._is_in_sync() and not self._has_failed_over
+        return self._has_writes and self._ring.is_in_sync and not self._has_failed_over
 
     def must_fail_over(self) -> bool:
         """Return True if this node must be marked down, so that its minority writes are discarded."""
@@ -147,14 +147,14 @@ class PartitionFence(Sink):
 
     def _ring_changed(self, old: View, new: View) -> None:
         # A node with the only copy can be back before any member has responded.
-        self._has_failed_over |= self._has_lost and not self._is_in_sync()
+        self._has_failed_over |= self._has_lost and not self._ring.is_in_sync
         if self._periodic.running:
             self._set_suspected(self._suspected)
 
     def _set_suspected(self, former: frozenset[int]) -> None:
         """Withhold from the present suspects and some former ones. A node that is not in sync has no successor to wait for."""
         self._suspected = (self._ring.suspects | former).intersection(
-            self._ring.committed.other_nodes() if self._is_in_sync() else ()
+            self._ring.committed.other_nodes() if self._ring.is_in_sync else ()
         )
         self._replication.withholding_changed()
 
@@ -179,14 +179,11 @@ class PartitionFence(Sink):
 
     # Deciding on them
 
-    def _is_in_sync(self) -> bool:
-        return self._ring.own_id in self._ring.committed.live
-
     def _check(self) -> None:
         is_cut_off, voters = self._serving.is_set(CUT_OFF), set(self._state().voters)
         had_no_majority = not self._has_lost and 2 * len(voters & {self._ring.own_id, *self._interrupted}) > len(voters)
         # A node that is in sync again has replaced its stale writes.
-        are_settled = self._has_writes and self._is_in_sync() and (self._has_failed_over or had_no_majority)
+        are_settled = self._has_writes and self._ring.is_in_sync and (self._has_failed_over or had_no_majority)
         if not is_cut_off and (are_settled or not (self._has_writes or self._suspected)):
             self._has_writes, self._suspected = False, frozenset()
             self._periodic.stop()
@@ -194,9 +191,9 @@ class PartitionFence(Sink):
         must_wait = self.has_minority_writes() and not is_cut_off
         self._serving.record(Event.MINORITY_WRITES_FOUND if must_wait else Event.MINORITY_WRITES_SETTLED, self._clock.seconds())
         if not self.must_fail_over():
-            self._ask_members()
+            self._send_requests()
 
-    def _ask_members(self) -> None:
+    def _send_requests(self) -> None:
         request = PartitionRequest(int((self._clock.seconds() - self._cut_off_at) * 1000), self._has_writes)
         for node_id, peer in self._replicator.peers.items():
             if peer.link is not None and peer.is_withheld and node_id not in self._requests:
@@ -223,7 +220,7 @@ class PartitionFence(Sink):
             _log.warn("the majority kept serving while this node was cut off, so its writes to keys with a hash tag are discarded")
             self._has_lost = True
             self.report_due()
-        knows_failover = is_current and not self._is_in_sync()
+        knows_failover = is_current and not self._ring.is_in_sync
         self._has_failed_over |= knows_failover
         # A member that is not in sync would pass them on as soon as it has reconnected.
         if knows_failover or (response.is_cut_off and node_id in self._ring.committed.live):

@@ -57,7 +57,7 @@ class Placement:
     @property
     def is_in_sync(self) -> bool:
         """Whether the cluster knows that this boot of the node has all its data."""
-        return self.ring.own_id in self.ring.committed.live
+        return self.ring.is_in_sync
 
     def dispatch_changes(self) -> None:
         """Replicate the changes that were made outside of a command."""

@@ -14,7 +14,6 @@ from hypercache.cluster.fences.monitor import ServingMonitor
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.cluster.links.late_requests import LateRequests
-from hypercache.limits import SUSPICION_PAUSE_SECONDS
 from hypercache.net.endpoints import endpoint_string
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.filtering.filtering import Filtering
@@ -83,7 +82,7 @@ class RoutingWiring:
         self._barrier = barrier
         self._reactor = reactor
         self._wall = wall
-        self._silence = settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS
+        self._silence = settings.cluster.suspicion_seconds
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
         busy = cluster_port.busy
         majority = MajorityFence(control, ring, sharding.serving, clock=reactor, silence=self._silence)
@@ -202,7 +201,7 @@ class RoutingWiring:
         cluster = self._settings.cluster
         max_gap = max(2 * cluster.heartbeat, min(self._silence, cluster.forward_timeout))
         late_requests = LateRequests(self._reactor, max_gap)
-        late_requests.resumed.subscribe(self._control.member_heard)
+        late_requests.resumed.subscribe(self._control.traffic_resumed)
         cluster_port.watch_links(self._filtering, late_requests)
         sink = TrackingSink(server.trackers, changes)
         tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested)

@@ -17,7 +17,7 @@ from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.levels import ASYNC
-from hypercache.limits import STORES_MAX_COUNT, SUSPICION_PAUSE_SECONDS
+from hypercache.limits import STORES_MAX_COUNT
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -133,7 +133,7 @@ class ShardingWiring(DataPlane):
             self._state,
             clock=reactor,
             check_stall=lambda: keyspace.before_advance(),
-            silence=settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS,
+            silence=settings.cluster.suspicion_seconds,
         )
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 

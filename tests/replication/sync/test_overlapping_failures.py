@@ -9,6 +9,7 @@ import pytest
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.cluster_state.failovers import is_undecided
 from hypercache.replication.sync.failover import Outcome
+from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.slots import slot_of
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write
 
@@ -247,6 +248,17 @@ def test_the_members_decline_a_failover_that_they_cannot_confirm(cause):
     await_failure(bank, bank.first)
     bank.wait(lambda: not is_undecided(bank.state, bank.state.failovers[bank.first]), seconds=1)
     assert bank.state.failovers[bank.first].declined
+
+
+def test_the_changes_of_a_node_that_steps_down_arrive_before_any_member_declines():
+    bank = Bank("off")
+    bank.slow_down(0.4, [bank.first], [bank.third])
+    with patch.object(RecordedFailovers, "next_report", lambda self: None):
+        bank.transfer(bank.first, 0, 1, 30)
+        bank.node(bank.first).sharding.is_fit = bool
+        bank.world.log.append(MemberLevel(bank.first, 1, level=False))
+        bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100], seconds=0.3)
+        assert is_undecided(bank.state, bank.state.failovers[bank.first])
 
 
 def test_a_node_does_not_decline_a_failover_that_its_ring_does_not_show_yet():
