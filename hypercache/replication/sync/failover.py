@@ -155,8 +155,7 @@ class Failover:
             failed.awaited &= after.live
             if node_id in after.live or own not in after.live:
                 self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
-            elif failed.outcome is Outcome.BEHIND and after.live == {own}:
-                # The last node that is in sync cannot step down.
+            elif failed.outcome is Outcome.BEHIND and not self._may_step_down():
                 self._finish_unknown(failed)
             else:
                 self._decide(failed)
@@ -194,12 +193,15 @@ class Failover:
         is_complete = all(each.position <= latest for each in failed.responses) and failed.position <= latest
         if is_complete and not failed.torn and all(each.supplied for each in intact):
             self._finish(failed, Outcome.IN_SYNC)
-        elif intact and (is_complete or not all(each.supplied or failed.torn for each in intact)):
+        elif intact and self._may_step_down() and (is_complete or not all(each.supplied or failed.torn for each in intact)):
             _log.warn("this node lacks changes of failed node {id} that another replica has; it catches up", id=failed.node_id)
             failed.outcome = Outcome.BEHIND
             self._clock.callLater(0, self.on_behind)
         else:
             self._finish_unknown(failed)
+
+    def _may_step_down(self) -> bool:
+        return bool(self._committed.live - {self._committed.own_id})
 
     def _warn_of_delay(self, failed: FailedNode) -> None:
         for peer in sorted(failed.awaited):

@@ -6,8 +6,8 @@ it has applied the same ring and sent every change (`hypercache.replication.sync
 order. That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
-The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead, except while this node serves on its
-own suspicion: it is then cut off from the majority, which could have marked a silent replica down.
+The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead. A node that is cut off from the
+majority cannot have a silent replica marked down, so it does not wait in the stores that both sides of a partition serve.
 
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
 old primary, so that an empty node does not answer for keys that another node holds.

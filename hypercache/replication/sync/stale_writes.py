@@ -149,6 +149,9 @@ class StaleWrites:
             outcome = outcomes.get(origin, Outcome.UNKNOWN)
             if outcome is Outcome.UNKNOWN or not store.is_later(key, stamp):
                 continue
+            if origin not in self._failover.failed and primaries[-1][slot_of(key)] not in ring.committed.live:
+                # No replica is in sync, so this may be the only copy.
+                continue
             if outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
                 accepted = False
             elif not self._is_stale(origin, link, store, key):
@@ -175,7 +178,8 @@ class StaleWrites:
         elif record is not None and record.covers(count):
             view, boot, is_pair = committed, record.boot, self._recorded.cache_nodes <= _PAIR
         else:
-            # Without a past failover, the failed node may have the only copy. With one, it may have been cut off again since.
+            # Without a past failover, the sender may have the only copy. Keys that are not atomic are merged even with one, because
+            # they may be from a later partition.
             past = self._recorded.past.get(origin)
             return is_atomic and past is not None and past.covers(link.node_id, count)
         if is_atomic or view.exclusive:

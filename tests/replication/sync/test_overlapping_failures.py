@@ -11,7 +11,7 @@ from hypercache.cluster_state.failovers import is_undecided
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.slots import slot_of
-from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots]
 
@@ -166,6 +166,24 @@ def test_a_replica_that_is_behind_serves_only_if_no_other_node_is_in_sync(shardi
     assert bank.successor() == (bank.third if other == "stays" else bank.second)
 
 
+def test_a_replica_serves_if_it_finds_that_it_is_behind_when_it_is_the_last_one_in_sync():
+    bank = Bank("on", size=4)
+    log, (silent,) = bank.world.log, bystanders(bank)
+    log.transfer(log.members[log.leader], bank.second)
+    bank.run(1.0)
+    replication(bank, bank.third).inbound.backlog_bytes = 0
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100])
+    log.lagging.add(silent)
+    for number in (bank.first, bank.third):
+        restart(bank, number, durable=True)
+        await_failure(bank, number)
+        bank.run(1.0)
+    bank.kill(silent)
+    await_balances(bank, [70, 130, 100])
+
+
 # A replica that returns late
 
 
@@ -234,6 +252,17 @@ def test_a_node_that_has_caught_up_takes_no_stale_write_before_the_failover_is_c
         bank.run(5.0)
         assert bank.balances(bank.second) == [100, 95, 105]
     await_balances(bank, [100, 95, 105])
+
+
+def test_an_undecided_record_does_not_keep_the_only_copy_from_its_replicas():
+    bank = Bank("on", size=5)
+    bank.run(2.0)
+    bank.kill(bank.first, bank.second)
+    bank.kill(bank.third, *bystanders(bank), durable=True)
+    bank.run(5.0)
+    bank.start(*bank.replicas)
+    bank.run(3.5)
+    assert bank.ask(bank.first, "INCRBY", bank.accounts[0], 1) == 101
 
 
 @pytest.mark.parametrize("cause", ["stepped down", "no replica in sync"])
