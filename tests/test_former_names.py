@@ -253,7 +253,7 @@ def test_stale_writes_work_without_the_records_of_failovers():
     ring = SimpleNamespace(changed=Listeners(), committed=SimpleNamespace(live=(), own_id=1))
     arguments = {"awaited": None, "is_skewed": None, "merges_partitions": False}
     replicator = SimpleNamespace(ring=ring, withholds=lambda node_id: False)
-    stale_writes = StaleWrites(None, replicator, SimpleNamespace(failed={}), **arguments)
+    stale_writes = StaleWrites(None, replicator, SimpleNamespace(failed={}, pending=set()), **arguments)
     assert stale_writes.accepts_unit(SimpleNamespace(node_id=2, boot=1), [])
 
 
