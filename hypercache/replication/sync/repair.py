@@ -349,13 +349,21 @@ class Repair:
         """Return True if a slot's difference is not explained by writes in flight."""
         entry = node_id, name, slot
         since, before, strikes = self._mismatches.pop(entry, (now, -1, 0))
-        if self._replicator.lags(node_id):
+        if self._replicator.lags(node_id) or not self._is_shared(node_id, name, slot):
             return False
         if strikes >= REPAIR_STRIKES_COUNT or (before == digest and now - since >= REPAIR_DOUBT_SECONDS):
             return True
         if len(self._mismatches) < REPAIR_SUSPECTS_MAX_COUNT:
             self._mismatches[entry] = (now if before != digest else since, digest, strikes + 1)
         return False
+
+    def _is_shared(self, node_id: int, name: str, slot: int) -> bool:
+        """Return True if this node and a member both hold a slot. The round may have been planned with a former ring."""
+        store = self._keyspace.stores.get(name)
+        if store is None:
+            return False
+        view, count = self._replicator.ring.view.of(name), self._replicator.replicas_of(store)
+        return view.holds(slot, count) and node_id in view.targets(slot, count)
 
     def _recheck_mismatches(self) -> None:
         """Compare the slots again that differed a while ago."""

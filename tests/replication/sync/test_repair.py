@@ -1,6 +1,6 @@
 """The background repair during changes of the ring."""
 
-from tests.harness.simulated import SimulatedCluster
+from tests.harness.simulated import KEYS, SimulatedCluster
 
 
 def test_comparison_settles_nothing_if_the_view_has_changed_and_changed_back(log_lines):
@@ -15,3 +15,12 @@ def test_comparison_settles_nothing_if_the_view_has_changed_and_changed_back(log
     cluster.run(0.25)
     assert not any(repair._settled.values())
     assert not log_lines
+
+
+def test_round_of_a_former_ring_copies_nothing_to_the_former_replicas():
+    cluster = SimulatedCluster(5, "replication.repair_interval=4")
+    cluster.set_sharding("off")
+    cluster.fill()
+    for _ in range(16):
+        cluster.run(0.25)
+        assert cluster.counts() == [0, 0, len(KEYS), len(KEYS), len(KEYS)]
