@@ -89,7 +89,7 @@ class RecordedFailovers:
         for record in self.records.values():
             if record.covers(replicas):
                 found[record.node_id] = Outcome.IN_SYNC
-            elif is_undecided(state, record) and self._own_id not in record.awaited:
+            elif is_undecided(state, record) and (self._own_id not in record.awaited or record.node_id in self._failover.failed):
                 found[record.node_id] = Outcome.PENDING
         return found
 

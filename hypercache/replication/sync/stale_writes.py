@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.replication.sync.failover import Failover
+    from hypercache.replication.sync.failover import FailedNode, Failover
     from hypercache.replication.sync.recorded_failovers import RecordedFailovers
     from hypercache.store import Keyspace, Store
     from hypercache.wire.messages import ReplicateData
@@ -137,20 +137,19 @@ class StaleWrites:
         if store is None or link.node_id in ring.committed.live:
             return True
         count = self._replicator.replicas_of(store)
-        outcomes = self._recorded.outcomes(link.node_id, count)
-        outcomes |= {failed.node_id: failed.outcome for failed in self._failover.failed.values()}
-        if not outcomes:
+        recorded = self._recorded.outcomes(link.node_id, count)
+        origins = recorded.keys() | self._failover.failed.keys()
+        if not origins:
             return True
         accepted = True
         may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
         primaries = [view.of(name).primaries_by(count) for view in (ring.view, ring.committed)]
         for key, stamp in versions:
             origin = origin_of(stamp)
-            outcome = outcomes.get(origin, Outcome.UNKNOWN)
-            if outcome is Outcome.UNKNOWN or not store.is_later(key, stamp):
+            if origin not in origins or not store.is_later(key, stamp):
                 continue
-            if origin not in self._failover.failed and primaries[-1][slot_of(key)] not in ring.committed.live:
-                # No replica is in sync, so this may be the only copy.
+            outcome = self._outcome_in(store, slot_of(key), origin, recorded.get(origin, Outcome.UNKNOWN))
+            if outcome is Outcome.UNKNOWN:
                 continue
             if outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
                 accepted = False
@@ -164,15 +163,30 @@ class StaleWrites:
                 accepted = False
         return accepted
 
+    def _outcome_in(self, store: Store, slot: int, origin: int, recorded: Outcome) -> Outcome:
+        """Return the outcome of a node's failover in a slot. A node that was no replica of it must rely on the ``recorded`` one."""
+        failed = self._failover.failed.get(origin)
+        if failed is not None and (failed.outcome is not Outcome.IN_SYNC or self._was_replica(failed, store, slot)):
+            return failed.outcome
+        # Otherwise the sender may have the only copy.
+        return recorded if self._has_replica_in_sync(store, slot) else Outcome.UNKNOWN
+
+    def _was_replica(self, failed: FailedNode, store: Store, slot: int) -> bool:
+        return failed.view.own_id in failed.view.of(store.name).holders(slot, self._replicator.replicas_of(store))
+
+    def _has_replica_in_sync(self, store: Store, slot: int) -> bool:
+        committed = self._replicator.ring.committed.of(store.name)
+        return committed.primaries_by(self._replicator.replicas_of(store))[slot] in committed.live
+
     def _is_stale(self, origin: int, link: PeerLink, store: Store, key: bytes) -> bool:
         """Return True if a later version of a key from a failed node must be discarded rather than merged."""
         count, slot = self._replicator.replicas_of(store), slot_of(key)
         committed = self._replicator.ring.committed.of(store.name)
-        if merges_all_writes(store) or committed.primaries_by(count)[slot] not in committed.live:
+        if merges_all_writes(store) or not self._has_replica_in_sync(store, slot):
             return False
         is_atomic = not self.merges_partitions or committed.exclusive or has_hash_tag(key)
         failed, record = self._failover.failed.get(origin), self._recorded.records.get(origin)
-        if failed is not None and committed.own_id in failed.view.of(store.name).holders(slot, count):
+        if failed is not None and self._was_replica(failed, store, slot):
             view, boot = failed.view.of(store.name), failed.boot
             is_pair = len(view.other_nodes()) < _PAIR
         elif record is not None and record.covers(count):

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from hypercache.cluster_state.commands import MemberLevel
+from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.cluster_state.failovers import is_undecided
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.recorded_failovers import RecordedFailovers
@@ -251,6 +251,27 @@ def test_a_node_that_has_caught_up_takes_no_stale_write_before_the_failover_is_c
         bank.resume(bank.first)
         bank.run(5.0)
         assert bank.balances(bank.second) == [100, 95, 105]
+    await_balances(bank, [100, 95, 105])
+
+
+@both
+def test_a_pending_replica_takes_no_stale_write_before_the_failover_is_confirmed(sharding):
+    bank = five_nodes(sharding)
+    bank.world.log.append(SetWeight(bank.second, 0))
+    bank.wait(lambda: bank.node(bank.first).sharding.ring.view.pending, step=0.001)
+    bank.partition([bank.first], [number for number in bank.running() if number != bank.first])
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.pause(bank.first)
+    with patch.object(bank.node(bank.third).sharding, "failover_report", lambda: None):
+        bank.transfer(bank.successor(), 1, 2, 5)
+        bank.run(1.0)
+        (pending,) = (number for number in bystanders(bank) if any(bank.balances(number)))
+        bank.heal()
+        bank.partition([bank.first], [number for number in bank.running() if number not in (bank.first, pending)])
+        bank.resume(bank.first)
+        bank.run(2.0)
+        assert bank.balances(pending) == [100, 95, 105]
+    bank.heal()
     await_balances(bank, [100, 95, 105])
 
 
