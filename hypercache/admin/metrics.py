@@ -192,7 +192,12 @@ REPLICATION: Final = Section(
     (
         MetricSpec("hypercache_members", "hypercache_members", _GAUGE, "Members of the cluster, this node included."),
         MetricSpec("hypercache_linked_members", "hypercache_members_linked", _GAUGE, "Other members with a link."),
-        MetricSpec("hypercache_level_members", "hypercache_members_level", _GAUGE, "Other members that are in sync."),
+        MetricSpec(
+            "hypercache_level_members",
+            "hypercache_members_level",
+            _GAUGE,
+            "Other members that have acknowledged all changes of this node. It varies under writes.",
+        ),
         MetricSpec("hypercache_outbox_keys", "hypercache_replication_outbox_keys", _GAUGE, "Changed keys that are not sent yet."),
         MetricSpec(
             "hypercache_hint_keys",

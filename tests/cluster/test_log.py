@@ -58,6 +58,16 @@ def test_unreachable_join_address_is_logged(net: Network) -> None:
     assert any("10.0.0.9:7379: it has not joined a cluster yet" in formatEvent(event) for event in events)
 
 
+def test_member_is_not_told_to_start_a_cluster_when_a_join_address_is_not_ready(net: Network, log_lines: list[str]) -> None:
+    one = net.node(1)
+    two = net.node(2, join=(one, "10.0.0.9:7379"))
+    net.until(lambda: linked(one, two))
+    net.node(9, join=("10.0.0.8:7379",))
+    net.run(60)
+    lines = [line for line in log_lines if line.startswith("cannot connect to 10.0.0.9:7379: it ")]
+    assert ["--join" in line for line in lines] == [False]
+
+
 @pytest.mark.parametrize("survivor", [0, 1], ids=["leader", "follower"])
 def test_leader_changes_and_a_lost_majority_are_logged_once_and_shown(net: Network, log_lines: list[str], survivor: int) -> None:
     one = net.node(1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 from typing import TYPE_CHECKING, Any
@@ -30,50 +31,63 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 
+def start(tmp_path: Path, mode: str) -> tuple[Store, Callable[[], None]]:
+    rng, clock = random.Random(1), Clock()
+    identity = Identity(tmp_path, rng)
+    keyspace = Keyspace(origin=identity.node_id, rng=rng)
+    keyspace.advance(1_700_000_000_000)
+    jobs = Jobs()
+    persistence = LocalPersistence(
+        load_settings(overrides=[f"persistence.mode={mode}", "persistence.segment=4096"]).persistence,
+        identity,
+        keyspace,
+        Changes(keyspace, clock),
+        data_dir=tmp_path,
+        reactor=clock,
+        failed=pytest.fail,
+        stop=lambda: None,
+        make_journals=lambda _: (jobs, jobs),
+    )
+
+    def finish(done: Deferred[None]) -> None:
+        while not done.called:
+            clock.advance(0.01)
+            jobs.work()
+
+    def stop() -> None:
+        finish(persistence.stop())
+        identity.close()
+
+    finish(persistence.start())
+    return keyspace.by_index(0), stop
+
+
 @pytest.mark.parametrize("kept", ["log", "snapshot"])
 @pytest.mark.parametrize("mode", ["none", "storage"])
 def test_saved_keys_are_set_aside_when_persistence_is_turned_off_and_never_return(
     tmp_path: Path, log_lines: list[str], kept: str, mode: str
 ) -> None:
-    def start(mode: str) -> tuple[Store, Callable[[], None]]:
-        rng, clock = random.Random(1), Clock()
-        identity = Identity(tmp_path, rng)
-        keyspace = Keyspace(origin=identity.node_id, rng=rng)
-        keyspace.advance(1_700_000_000_000)
-        jobs = Jobs()
-        persistence = LocalPersistence(
-            load_settings(overrides=[f"persistence.mode={mode}", "persistence.segment=4096"]).persistence,
-            identity,
-            keyspace,
-            Changes(keyspace, clock),
-            data_dir=tmp_path,
-            reactor=clock,
-            failed=pytest.fail,
-            stop=lambda: None,
-            make_journals=lambda _: (jobs, jobs),
-        )
-
-        def finish(done: Deferred[None]) -> None:
-            while not done.called:
-                clock.advance(0.01)
-                jobs.work()
-
-        def stop() -> None:
-            finish(persistence.stop())
-            identity.close()
-
-        finish(persistence.start())
-        return keyspace.by_index(0), stop
-
-    store, stop = start(kept)
+    store, stop = start(tmp_path, kept)
     store.put(b"key", b"value")
     stop()
     for each in (kept, mode, kept):
-        store, stop = start(each)
+        store, stop = start(tmp_path, each)
         assert store.peek(b"key") == (None if (tmp_path / "stores.unused-3").exists() else b"value")
         stop()
     assert list((tmp_path / "stores.unused-3").glob("*.hc"))
     assert len([line for line in log_lines if f"moved to {tmp_path}/stores.unused-3" in line]) == 1
+
+
+def test_logged_size_of_a_loaded_log_excludes_its_preallocated_space(tmp_path: Path, log_lines: list[str]) -> None:
+    store, stop = start(tmp_path, "log")
+    store.put(b"key", b"value")
+    stop()
+    (segment,) = (tmp_path / "stores").glob("log-*.hc")
+    size = segment.stat().st_size
+    os.truncate(segment, 4096)
+    start(tmp_path, "log")[1]()
+    assert size < 4096
+    assert [line for line in log_lines if f"1 records of {size} bytes" in line]
 
 
 def test_deliberately_removed_files_are_not_reported_missing_later(tmp_path: Path) -> None:

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _MAINTENANCE_SECONDS: Final = 0.1
+_NO_CLUSTER: Final = "it has not joined a cluster yet, or requires Hello; start the first node of a cluster without --join"
+_NOT_READY: Final = "it is stopping, has not joined the cluster yet, or was slow to respond to Hello"
 
 
 class Connector:
@@ -125,7 +127,9 @@ class Connector:
             expelled = response.error_code == ErrorCode.NOT_AUTHORIZED and 0 != peer_cluster_id == identity.cluster_id
             if expelled and membership.authority is not None:
                 membership.authority.expelled()
-            raise (PassingError if response.status == Status.RETRY_LATER else LinkLostError)(_refusal(response))
+            if response.status == Status.RETRY_LATER:
+                raise PassingError(_NOT_READY if identity.cluster_id else _NO_CLUSTER)
+            raise LinkLostError(f"it refused: {response}")
         peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
         if peer_cluster_id and response.cluster_id != peer_cluster_id:
             raise LinkLostError(
@@ -165,12 +169,6 @@ class Connector:
             if self._pending_join is link:
                 self._pending_join = None
         return response
-
-
-def _refusal(response: NodeJoinResponse) -> str:
-    if response.status == Status.RETRY_LATER:
-        return "it has not joined a cluster yet, or requires Hello; start the first node of a cluster without --join"
-    return f"it refused: {response}"
 
 
 def build_join_request(node_id: int, address: str, capabilities: int, node_type: int) -> NodeJoinRequest:

@@ -24,7 +24,7 @@ SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"
 STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
 """The replies to reads that ran on a node which was no longer the primary. Such a read is routed again."""
 
-REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command, whose outcome is unknown"
+REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command or a stall, so the outcome is unknown"
 """Why the replies that `hypercache.resp.contracts.ReplyFence` cannot confirm are withheld."""
 
 _NO_PRIMARY: Final = error(NO_PRIMARY)

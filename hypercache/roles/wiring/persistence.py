@@ -276,7 +276,7 @@ class LocalPersistence:
         _log.info(
             "loaded the stores: {records} records of {bytes} bytes in {seconds:.3f} seconds{cut}{orphans}{homeless}",
             records=recovery.records,
-            bytes=recovery.bytes_total,
+            bytes=recovery.snapshot_bytes + sum(size for _, size in recovery.segments),
             seconds=self._load_seconds,
             cut=f"; {recovery.cut_bytes} incomplete bytes at the end were discarded" if recovery.cut_bytes else "",
             orphans=f"; {recovery.orphans} changes referred to missing records" if recovery.orphans else "",
