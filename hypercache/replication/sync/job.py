@@ -48,6 +48,7 @@ class SyncJob:
     Attributes:
         slots: the slots to compare, in ascending order.
         pulled: number of slots that differed and are now in sync.
+        has_skipped: whether the member has not got the records of some slot, because it did not hold it.
         over: whether the job has ended.
     """
 
@@ -62,7 +63,7 @@ class SyncJob:
         self.node_id = node_id
         self.slots: tuple[int, ...] = ()
         self.pulled = 0
-        self.over = False
+        self.has_skipped = self.over = False
         self._anti_entropy = anti_entropy
         self._done = done
         self._urgent = urgent
@@ -272,11 +273,16 @@ class SyncJob:
             self._slots_done(name, slots, in_sync=True)
 
     def _send_wanted(self, name: str, slots: tuple[int, ...], wanted: set[int] | None) -> int:
-        """Send the member the records with the ``wanted`` key hashes; None selects all keys."""
+        """Send the member the records with the ``wanted`` key hashes; None selects all keys.
+
+        The ring may have changed since the job began. A member that no longer holds a slot could refuse its records for ever.
+        """
         if self.over:
             return 0
         anti_entropy = self._anti_entropy
-        keys = anti_entropy.keys_of(name, slots, wanted)
+        held = anti_entropy.held_by(self.node_id, name, slots)
+        self.has_skipped |= len(held) < len(slots)
+        keys = anti_entropy.keys_of(name, held, wanted)
 
         def sent(count: int, complete: bool) -> None:
             anti_entropy.records += count

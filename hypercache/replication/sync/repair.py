@@ -450,7 +450,7 @@ class Repair:
             self._anti_entropy.sync(node_id, moved, partial(self._handed_over, store), stores=[store.name])
 
     def _handed_over(self, store: Store, job: SyncJob, in_sync: bool) -> None:
-        if in_sync:
+        if in_sync and not job.has_skipped:
             self._anti_entropy.slices.add(partial(self._drop, store, job.node_id, deque(job.slots)))
 
     def _drop(self, store: Store, primary: int, slots: deque[int]) -> int:

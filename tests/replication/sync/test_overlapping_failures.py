@@ -10,7 +10,7 @@ from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.cluster_state.failovers import is_undecided
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.recorded_failovers import RecordedFailovers
-from hypercache.slots import slot_of
+from hypercache.slots import SLOTS, slot_of
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots]
@@ -233,7 +233,32 @@ def test_a_late_replica_merges_the_keys_without_a_hash_tag():
     assert bank.ask(bank.first, "GET", "bank") == b"kept"
 
 
+def test_a_replica_that_has_refused_changes_gets_the_next_ones_as_soon_as_it_is_in_sync():
+    bank = Bank("on")
+    feed = replication(bank, bank.first).replicator.feeds[bank.third]
+    with patch.object(replication(bank, bank.third).replicator, "withholds", lambda node_id: True):
+        replication(bank, bank.third).withholding_changed()
+        bank.transfer(bank.first, 0, 1, 30)
+        bank.wait(lambda: feed.retry_at_ms > bank.node(bank.first).keyspace.now_ms + 3000)
+    bank.world.log.append(MemberLevel(bank.third, 1, level=False))
+    await_failure(bank, bank.third)
+    await_in_sync(bank, bank.third)
+    bank.transfer(bank.first, 1, 2, 5)
+    bank.run(0.1)
+    assert bank.balances(bank.third) == [70, 125, 105]
+    assert replication(bank, bank.third).is_consistent_with(bank.first)
+
+
 # A node that takes no part in the failover
+
+
+def test_a_sync_of_a_former_ring_sends_nothing_to_a_node_that_does_not_hold_the_slot():
+    """That node would take a valid write for stale, because it lacks it, and refuse it for ever."""
+    bank, results = five_nodes("off"), []
+    other = bystanders(bank)[0]
+    replication(bank, bank.first).anti_entropy.sync(other, range(SLOTS), lambda job, in_sync: results.append(in_sync))
+    bank.wait(lambda: results, step=0.001)
+    assert (results, bank.balances(other)) == ([True], [0, 0, 0])
 
 
 @both
