@@ -105,6 +105,8 @@ class WarmUp:
             try:
                 result = await request()
             except (BackendError, RequestError) as error:
+                # The traceback refers to the failed Deferred, which would be a reference cycle.
+                error.__traceback__ = None
                 if self._stopped:
                     return [], 0
                 self._outage.failed(error, LogLevel.debug)
