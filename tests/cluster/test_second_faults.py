@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.cluster_state.commands import SetWeight
 from hypercache.limits import READY_NO_LEADER_SECONDS
 from hypercache.testing.cluster.raft_log import SimulatedLog
 from tests.harness.simulated import SimulatedCluster
@@ -68,6 +69,19 @@ def test_the_survivor_of_two_nodes_stays_ready_with_an_unsharded_store() -> None
     cluster.run(READY_NO_LEADER_SECONDS + 2)
     assert cluster.ask(1, "SET", "key", "value") == b"OK"
     assert probes(cluster, 1) == (True, False)
+
+
+def test_a_node_that_gains_its_first_slots_names_the_failed_node_for_which_it_waits() -> None:
+    cluster = SimulatedCluster(4)
+    cluster.world.log.append(SetWeight(4, 0))
+    cluster.wait(lambda: not cluster.state.in_ring(4))
+    cluster.world.log.append(SetWeight(4, 128))
+    cluster.wait(lambda: cluster.state.plan, step=0.001)
+    cluster.kill(2)
+    cluster.run(5.0)
+    assert cluster.node(4).sharding.not_ready_reason(has_leader=True).endswith("; the rebalancing waits for node n2 (2)")
+    cluster.start(2)
+    cluster.wait(lambda: probes(cluster, 4) == (True, True), step=0.1)
 
 
 def test_a_restarted_node_that_knows_no_members_passes_no_probe() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import needs_leader
 from hypercache.ring import NO_NODE
 from hypercache.serving import Request, StoreKind
@@ -85,4 +86,7 @@ class Probes:
         elif state.plan is None:
             return "it has not been given slots yet"
         behind, copied = self._progress()
-        return f"it is catching up: {behind} slots behind, {copied} records copied"
+        reason = f"it is catching up: {behind} slots behind, {copied} records copied"
+        target = () if state.in_ring(own.node_id) else target_of(state) or ()
+        down = [each.node_id for each in target if each.node_id in state.members and not state.members[each.node_id].is_alive]
+        return f"{reason}; the rebalancing waits for node {state.format_nodes(*down)}" if down else reason
