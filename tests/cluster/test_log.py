@@ -58,7 +58,7 @@ def test_unreachable_join_address_is_logged(net: Network) -> None:
     assert any("10.0.0.9:7379: it has not joined a cluster yet" in formatEvent(event) for event in events)
 
 
-def test_member_is_not_told_to_start_a_cluster_when_a_join_address_is_not_ready(net: Network, log_lines: list[str]) -> None:
+def test_member_logs_no_join_option_hint_when_a_join_address_is_not_ready(net: Network, log_lines: list[str]) -> None:
     one = net.node(1)
     two = net.node(2, join=(one, "10.0.0.9:7379"))
     net.until(lambda: linked(one, two))
