@@ -229,12 +229,12 @@ class AntiEntropy:
         return [] if store is None else keys_of(store, slots, hashes)
 
     def held_by(self, node_id: int, name: str, slots: Iterable[int]) -> list[int]:
-        """Return those of a store's slots of which another member is a current or pending replica."""
+        """Return those of a store's slots of which a member, or this node, is a current or pending replica."""
         store = self.keyspace.stores.get(name)
         if store is None:
             return []
         view, count = self.replicator.ring.view.of(name), self.replicator.replicas_of(store)
-        return [slot for slot in slots if node_id in view.targets(slot, count)]
+        return [slot for slot in slots if node_id in view.holders(slot, count) or node_id in view.newcomers(slot, count)]
 
     def slots_of(self, name: str) -> int:
         """Return the bit set of a store's slots that may hold records or tombstones (`hypercache.slots.slots_in`)."""

@@ -359,11 +359,7 @@ class Repair:
 
     def _is_shared(self, node_id: int, name: str, slot: int) -> bool:
         """Return True if this node and a member both hold a slot. The round may have been planned with a former ring."""
-        store = self._keyspace.stores.get(name)
-        if store is None:
-            return False
-        view, count = self._replicator.ring.view.of(name), self._replicator.replicas_of(store)
-        return view.holds(slot, count) and node_id in view.targets(slot, count)
+        return all(self._anti_entropy.held_by(each, name, (slot,)) for each in (self._replicator.ring.view.own_id, node_id))
 
     def _recheck_mismatches(self) -> None:
         """Compare the slots again that differed a while ago."""
