@@ -10,6 +10,7 @@ RELEASES: Final = {
     3: "0.1.0 at commit 4654dcb1",
     4: "0.4.0",
     5: "0.5.0",
+    6: "0.6.0",
 }
 """The first release of each feature level. A release adds a level if older members could not understand it."""
 

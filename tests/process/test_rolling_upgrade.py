@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 ROOT = Path(__file__).parents[2]
-FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = released_source.COMMITS[:4]
+FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE = released_source.COMMITS[:5]
 HELD = "cluster.max_feature_level=3"
 """Lets older releases join a cluster that this one has founded."""
 
@@ -229,7 +229,7 @@ def test_streams_stay_identical_and_newer_commands_wait_for_the_upgrade(
                 assert until(lambda key=key: client("XDELEX", key, "IDS", 1, 9)) == [1]
 
 
-@pytest.mark.parametrize("release", [THIRD_RELEASE, FOURTH_RELEASE])
+@pytest.mark.parametrize("release", [THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE])
 def test_an_older_replica_applies_the_deltas_and_streams_of_the_compiled_sender(
     start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str
 ) -> None:
@@ -435,7 +435,7 @@ def check(node: Node, *phases: str) -> None:
                     assert until(lambda key=f"{phase}:{number}": [client("HGET", key, "phase")]) == [phase.encode()]
 
 
-@pytest.mark.parametrize(("release", "level"), [(FOURTH_RELEASE, 4), (THIRD_RELEASE, 3), (SECOND_RELEASE, 2)])
+@pytest.mark.parametrize(("release", "level"), [(FIFTH_RELEASE, 5), (FOURTH_RELEASE, 4), (THIRD_RELEASE, 3), (SECOND_RELEASE, 2)])
 def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_release(
     start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str, level: int
 ) -> None:
@@ -491,10 +491,11 @@ def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_releas
     assert files == {path: path.read_bytes() for path in c.directory.rglob("*") if path.is_file()}
 
 
+@pytest.mark.parametrize("release", [FIFTH_RELEASE, FOURTH_RELEASE])
 def test_an_upgrade_is_rolled_back_without_a_hold_until_the_last_node_is_upgraded(
-    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str
 ) -> None:
-    extract(FOURTH_RELEASE, tmp_path / "release")
+    extract(release, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     old = {"PYTHONPATH": str(tmp_path / "release"), "PYTHONDONTWRITEBYTECODE": ""}
     nodes = a, b, c = old_cluster(start, old)
