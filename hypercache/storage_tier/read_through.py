@@ -118,13 +118,27 @@ class ReadThrough:
         """Fetch the missing keys that the commands will read. Quorum stores hold all their keys in memory."""
         if store.level == QUORUM:
             return False
+        return self._fetch_missing(store, missing_keys(store, entries, requests, self.needs), done)
+
+    def load(self, store: Store, keys: Sequence[bytes], done: Callable[[bool], None]) -> None:
+        """Implement `hypercache.store.replica.Backing.load` for a store."""
+        pinned = list(dict.fromkeys(keys))
+
+        def on_done(error: str | None) -> None:
+            try:
+                done(error is None)
+            finally:
+                store.unpin(pinned)
+
+        store.pin(pinned)
+        if not self._fetch_missing(store, [key for key in pinned if store.peek(key) is None], on_done):
+            self._queue.later(on_done, None)
+
+    def _fetch_missing(self, store: Store, keys: list[bytes], done: Done) -> bool:
+        """Fetch keys that are not in memory. Return False, without calling ``done``, if the tier need not be asked."""
         queue = self._queue
-        missing = [
-            key
-            for key in missing_keys(store, entries, requests, self.needs)
-            # A key that is missing here but has a queued change was deleted.
-            if not queue.has_newer(store.name, key)
-        ]
+        # A key that is missing here but has a queued change was deleted.
+        missing = [key for key in keys if not queue.has_newer(store.name, key)]
         if not missing:
             return False
         if (self._keyspace.maxmemory or store.maxmemory) and not self._keyspace.has_room(store):

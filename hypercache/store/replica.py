@@ -64,6 +64,14 @@ class Backing(Protocol):
         """Return True if a record must stay in memory because the storage tier has not acknowledged it."""
         ...
 
+    def load(self, keys: Sequence[bytes], done: Callable[[bool], None]) -> None:
+        """Load the missing ones of some keys from the storage tier, and call ``done`` after this method has returned.
+
+        During ``done(True)`` none of the keys is evicted, so one that is still missing does not exist. ``done(False)`` means that
+        the tier cannot be read or that memory is full.
+        """
+        ...
+
 
 class Record(msgspec.Struct, frozen=True, eq=False):
     """View of a stored record. It is valid only until the record changes, so read `value` at once if it is needed later."""

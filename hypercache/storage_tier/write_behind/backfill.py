@@ -127,7 +127,7 @@ class Backfill:
     def back(self, store: Store) -> None:
         """Attach a `StoreBacking` to a store."""
         if store.name not in self.progress.backings:
-            self.progress.backings[store.name] = StoreBacking(self._queue, store)
+            self.progress.backings[store.name] = StoreBacking(self._queue, store, self._read_through)
         backing: Any = self.progress.backings[store.name]
         store.backing = backing
 

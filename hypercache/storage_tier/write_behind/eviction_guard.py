@@ -8,6 +8,9 @@ from hypercache.levels import QUORUM
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.storage_tier.read_through import ReadThrough
     from hypercache.storage_tier.write_behind.service import WriteBehind
     from hypercache.store import Store
 
@@ -15,10 +18,11 @@ if TYPE_CHECKING:
 class StoreBacking:
     """A store's view of the storage tier (`hypercache.store.replica.Backing`)."""
 
-    __slots__ = ("_queue", "_store", "settled")
+    __slots__ = ("_queue", "_read_through", "_store", "settled")
 
-    def __init__(self, queue: WriteBehind, store: Store) -> None:
+    def __init__(self, queue: WriteBehind, store: Store, read_through: ReadThrough | None = None) -> None:
         self._queue = queue
+        self._read_through = read_through
         self._store = store
         # 1 for each slot whose records are on all storage nodes or in the queue. A slot taken over from another node is 0 until it
         # has been compared, because changes may have been lost with that node's queue.
@@ -38,3 +42,10 @@ class StoreBacking:
         if store.level == QUORUM or store.conflict_resolver is not None:
             return True
         return not self.settled[slot] or self._queue.is_pending(store.name, key)
+
+    def load(self, keys: Sequence[bytes], done: Callable[[bool], None]) -> None:
+        """Load the missing ones of some keys from the storage tier. ``done`` gets whether that has succeeded."""
+        if self._read_through is None:
+            self._queue.later(lambda _: done(False), None)
+        else:
+            self._read_through.load(self._store, keys, done)
