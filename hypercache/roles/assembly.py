@@ -301,6 +301,8 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         state=lambda: sharding.control_machine.state,
         link_to=sharding.links.link_to,
         reactor=env.reactor,
+        file=env.queue_file(),
+        make_journal=env.queue_journal,
     )
     server.stats.sections["storage"] = tier.stats
     sharding.attach_tier(tier)

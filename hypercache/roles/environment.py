@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.ports import Ports
+    from hypercache.storage_tier.write_behind.queue import QueueFile
+    from hypercache.storage_tier.write_behind.service import QueueJournal
     from hypercache.store import EvictionPolicy, Keyspace, Store
 
 
@@ -93,6 +95,12 @@ class NodeEnvironment(Environment, Protocol):
         self, keyspace: Keyspace, changes: Changes, replicated: Callable[[Store, Callable[[str | None], None]], None]
     ) -> StorePersistence:
         """Build the persistence of the stores. ``replicated`` is as in `hypercache.persistence.stores.fsync_guard.LogGuard`."""
+
+    def queue_file(self) -> QueueFile:
+        """Return the unopened file of the write-behind queue."""
+
+    def queue_journal(self) -> QueueJournal:
+        """Start the worker that reads and writes that file."""
 
     def control_plane(self, machine: ClusterMachine, data: DataPlane, drain_clients: Callable[[], Deferred[None]]) -> ControlPlane:
         """Build the control plane on this environment's Raft log. It stops the node once that is removed from the cluster."""

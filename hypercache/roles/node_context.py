@@ -10,11 +10,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import StorageError
+from hypercache.persistence.io_worker import JournalThread
 from hypercache.roles.base import RoleContext
 from hypercache.roles.role import PORT_SECTIONS
 from hypercache.roles.wiring.consensus import control_plane_on_disk
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.roles.wiring.storage_tier import QUEUE_DIRECTORY
+from hypercache.storage_tier.write_behind.queue import QueueFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -55,6 +58,14 @@ class NodeContext(RoleContext):
             replicated=replicated,
             before_writing=self.identity.record_boot,
         )
+
+    def queue_file(self) -> QueueFile:
+        """Keep the write-behind queue in the data directory."""
+        return QueueFile(Path(self.settings.node.data_dir) / QUEUE_DIRECTORY)
+
+    def queue_journal(self) -> JournalThread:
+        """Start a thread for the write-behind queue."""
+        return JournalThread(self.reactor, "storage-queue")
 
     def control_plane(self, machine: ClusterMachine, data: DataPlane, drain_clients: Callable[[], Deferred[None]]) -> ControlPlane:
         """Keep the Raft log in the data directory."""

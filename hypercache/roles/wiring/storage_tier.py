@@ -12,7 +12,7 @@ from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp
 from hypercache.storage_tier.write_behind.backfill import Backfill, BackfillProgress
 from hypercache.storage_tier.write_behind.queue import QueueFile
-from hypercache.storage_tier.write_behind.service import WriteBehind
+from hypercache.storage_tier.write_behind.service import QueueJournal, WriteBehind
 from hypercache.wire import NodeType
 
 if TYPE_CHECKING:
@@ -43,13 +43,17 @@ class StorageTier:
         state: Callable[[], ControlState],
         link_to: Callable[[int], PeerLink | None],
         reactor: IReactor,
+        file: QueueFile | None = None,
+        make_journal: Callable[[], QueueJournal] | None = None,
     ) -> None:
         self._keyspace = keyspace
         self._state = state
         self._link_to = link_to
-        file = QueueFile(Path(settings.node.data_dir) / QUEUE_DIRECTORY)
+        file = file or QueueFile(Path(settings.node.data_dir) / QUEUE_DIRECTORY)
         # Changes that the storage tier has not acknowledged yet.
-        self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
+        self.queue = WriteBehind(
+            file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor, make_journal=make_journal
+        )
         timeout = settings.storage.timeout
         client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_SLOW_REQUEST_SECONDS))
         progress = BackfillProgress()

@@ -14,7 +14,7 @@ large value and has other keys too, no unit may end until the full value is queu
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
@@ -56,6 +56,16 @@ REFUSED: Final = "MISCONF the queue for the storage tier cannot be written: the 
 """Error reply for a write that arrives while the queue is known to be failing."""
 
 
+class QueueJournal(Protocol):
+    """Runs the blocking operations on the queue's file, in order."""
+
+    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], None]) -> None:
+        """Queue a job. ``done`` gets its result or exception. Raises BusyError if too many jobs wait."""
+
+    def stop(self) -> None:
+        """Drop the remaining jobs."""
+
+
 class WriteBehind(Sink):
     """Queues the changes of this node's stores until the storage tier has them."""
 
@@ -69,6 +79,7 @@ class WriteBehind(Sink):
         link_to: Callable[[int], PeerLink | None],
         clock: IReactor,
         is_backed: Callable[[Store], bool] = lambda store: True,
+        make_journal: Callable[[], QueueJournal] | None = None,
     ) -> None:
         self._file = file
         self._keyspace = keyspace
@@ -77,7 +88,8 @@ class WriteBehind(Sink):
         self._link_to = link_to
         self._clock = clock
         self._is_backed = is_backed
-        self._thread: JournalThread | None = None
+        self._make_journal = make_journal or partial(JournalThread, clock, "storage-queue")
+        self._thread: QueueJournal | None = None
         self.senders: dict[int, Sender] = {}  # by storage node
         self.rejected = RejectedChanges(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
         self._index = QueueIndex(self.rejected)
@@ -129,7 +141,7 @@ class WriteBehind(Sink):
                 self._large_values.send_soon(name, record.stamp)
         self._written = self._index.number
         self._end_unit(self._large_values.lagging)
-        self._thread = JournalThread(self._clock, "storage-queue")
+        self._thread = self._make_journal()
         self._changes.add(self, received=False)
 
     def stop(self) -> Deferred[None]:

@@ -14,6 +14,7 @@ from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.ports import Ports
 from hypercache.store import built_in_policies
+from hypercache.testing.cluster._queue import MemoryQueueFile, SimulatedJournal
 from hypercache.testing.cluster.control import SimulatedControl
 from hypercache.testing.cluster.persistence import SimulatedPersistence
 from hypercache.testing.cluster.wires import Endpoint
@@ -101,7 +102,19 @@ class SimulatedEnvironment(MachineEnvironment):
 
     def persistence(self, keyspace: Keyspace, changes: Changes, replicated: object) -> SimulatedPersistence:
         """Keep the stores on the host's disk."""
-        return SimulatedPersistence(self._host, self._clock)
+        persistence = SimulatedPersistence(self._host, self._clock)
+        if self.settings.persistence.mode == "storage":
+            # The stores have no log.
+            persistence.mode, persistence.log_ends, persistence.sync = "storage", list, lambda done: done(False)
+        return persistence
+
+    def queue_file(self) -> MemoryQueueFile:
+        """Keep the write-behind queue on the host's disk."""
+        return self._host.queue_file
+
+    def queue_journal(self) -> SimulatedJournal:
+        """Write the queue in virtual time."""
+        return SimulatedJournal(self._clock, self.rng)
 
     def control_plane(
         self, machine: ClusterMachine, data: DataPlane, drain_clients: Callable[[], Deferred[None]]

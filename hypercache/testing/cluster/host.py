@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import LogPosition
+from hypercache.testing.cluster._queue import MemoryQueueFile
 from hypercache.testing.cluster.disk import HostDisk
 from hypercache.testing.cluster.machine import Machine
 from hypercache.testing.cluster.node import SimulatedNode
@@ -23,6 +24,7 @@ class Host(Machine[SimulatedNode]):
     def __init__(self, world: World, number: int, ahead: float, *, member: bool) -> None:
         super().__init__(world, number, ahead, f"n{number}")
         self.disk = HostDisk(world.random)
+        self.queue_file = MemoryQueueFile()  # used with ``persistence.mode=storage``
         self.applied = 0  # the last log entry on its disk; 0 for none
         if member:
             self.identity.adopt_cluster(world.cluster_id, joined=True)
@@ -35,7 +37,13 @@ class Host(Machine[SimulatedNode]):
         # The last commits may not be on disk yet. But a restart never finds less than an earlier one did.
         applied = node.control.applied
         self.applied = max(self.applied, min(applied, 1), applied - self._world.random.randrange(_UNCERTAIN_COUNT))
-        self.disk.crash(durable=durable)
+        if not durable:
+            self.queue_file = MemoryQueueFile()
+        if node.parts.server.tier is None:
+            self.disk.crash(durable=durable)
+        else:
+            # The queue is the only file with records.
+            self.disk.ends = []
 
 
 class ProxyHost(Machine[SimulatedProxy]):

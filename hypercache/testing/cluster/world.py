@@ -68,6 +68,7 @@ class World:
         first = self._id_offset + 1
         self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, first)}
         self.proxies: dict[int, ProxyHost] = {}
+        self.storage_nodes: dict[int, Machine[Any]] = {}  # see `_storage.add_storage_node`
         self._table: SlotTable | None = None
         self._table_of: object = None
         self.founders = {
@@ -79,8 +80,8 @@ class World:
 
     @property
     def machines(self) -> dict[int, Machine[Any]]:
-        """The machines of the nodes and of the proxies together."""
-        return {**self.hosts, **self.proxies}
+        """The machines of the nodes, the proxies and the storage nodes together."""
+        return {**self.hosts, **self.proxies, **self.storage_nodes}
 
     def start(self) -> None:
         """Start all founders."""
