@@ -53,6 +53,7 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
     reasons = list(_cluster_reasons(cluster))
     reasons += reasons_of_members(members, lambda member: [*_member_reasons(member), *_serving_reasons(member)])
+    reasons += _unsynced_reasons(cluster, members)
     reasons += _external_replica_reasons(members)
     reasons += remote_reasons(remotes_of(cluster))
     recovered = [member_name(member) for member in members if member["id"] in cluster.get("recovered", ())]
@@ -136,8 +137,8 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         elif member["report_error"] == "earlier release":
             yield NOTICE, f"{name} runs an earlier release, which sends no report", "finish the rolling upgrade"
         return
-    if report["not_ready"] and state == "up" and all(each["text"] != report["not_ready"] for each in _reasons_of(member)):
-        yield WARNING, f"{name} is not ready: {report['not_ready']}", "see its log"
+    if report["not_ready"] and all(each["text"] != report["not_ready"] for each in _reasons_of(member)):
+        yield WARNING, f"{name} is not ready: {report['not_ready']}", "see its log" if state == "up" else "wait for it to finish"
     if report.get("raft", {}).get("disk_full"):
         yield WARNING, f"the disk of {name} is full", "free or add space in node.data_dir"
     if error := report.get("persistence", {}).get("error"):
@@ -168,6 +169,15 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         if remaining < HEALTH_EXPIRY_SECONDS:
             when = f"expires within {remaining // _DAY_SECONDS + 1:.0f} d" if remaining > 0 else "has expired"
             yield WARNING, f"{credential} of {name} {when}", "renew it (docs/guide/security.md) before connections are refused"
+
+
+def _unsynced_reasons(cluster: dict[str, Any], members: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Yield the ring members that run and are not in sync, unless their own reports say that they are not ready."""
+    ring = {each["id"] for each in cluster.get("ring", ())}
+    for member in members:
+        is_running = member["id"] in ring and member["state"] in ("up", "joining", "leaving")
+        if is_running and not member["level"] and not (member["report"] or {}).get("not_ready"):
+            yield WARNING, f"{member_name(member)} is not in sync", "wait until it has caught up; its log shows the progress"
 
 
 def _external_replica_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
@@ -237,13 +247,14 @@ def _serving_reasons(member: dict[str, Any]) -> Iterator[Reason]:
     for each in _reasons_of(member):
         by_text.setdefault(each["text"], []).append(each)
     for text, reasons in by_text.items():
-        line = f"{member_name(member)}{' is not ready' if text == member['report']['not_ready'] else ''}: {text}"
+        fails_probe = text == member["report"]["not_ready"]
+        line = f"{member_name(member)}{' is not ready' if fails_probe else ''}: {text}"
         if advice := _FAULT_ADVICE.get(reasons[0]["name"]):
             yield WARNING, line, advice
         elif any(each["seconds"] >= HEALTH_REASON_SECONDS for each in reasons):
             yield WARNING, line, "see its log"
         else:
-            yield NOTICE, line, "this normally ends within seconds; check again"
+            yield WARNING if fails_probe else NOTICE, line, "this normally ends within seconds; check again"
 
 
 def _reasons_of(member: dict[str, Any]) -> list[dict[str, Any]]:

@@ -130,6 +130,8 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
     own = node_id == status.node_id
     # Only a majority can commit that a member is down, so the committed state of an unreachable member may be stale.
     is_unknown = node_id in status.unreachable and member.state is not MemberState.DOWN
+    # The in-sync mark stays while a member is down, and until its restart is committed.
+    has_restarted = node_id in status.announced and status.announced[node_id].boot != member.boot
     return {
         "id": node_id,
         "name": member.name,
@@ -145,7 +147,7 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
         "cluster_client_address": member.cluster_client_address,
         "boot": member.boot,
         "vnodes": member.vnodes,
-        "level": None if is_unknown else member.is_in_sync,
+        "level": None if is_unknown else member.is_in_sync and member.is_alive and not has_restarted,
         "feature_level": status.announced[node_id].level if node_id in status.announced else None,
         "slots": status.slots.get(node_id),
         "match": status.commit if own and status.leader == node_id else status.match.get(node_id),

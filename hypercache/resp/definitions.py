@@ -60,4 +60,4 @@ class MemberFacts(msgspec.Struct, frozen=True):
     is_self: bool
     vnodes: int = 0  # weight in the ring; 0 if it holds no data
     slots: int = 0  # slots assigned by the active ring
-    is_in_sync: bool = False  # whether it has caught up since its last start
+    is_in_sync: bool = False  # whether it is alive, and has caught up since its last start

@@ -38,10 +38,30 @@ def test_each_lasting_reason_is_a_warning_that_is_shown_once(reason, state):
     assert sorted(line.partition(": ")[2] for line in lines if line != "n1 is down") == sorted(texts)
 
 
-@pytest.mark.parametrize("event", [Event.STALLED, Event.VIEW_DOUBTED, Event.LEADER_LOST, Event.MAJORITY_SILENT])
+@pytest.mark.parametrize("event", [Event.VIEW_DOUBTED, Event.LEADER_LOST, Event.MAJORITY_SILENT])
 def test_a_brief_reason_is_shown_but_leaves_the_cluster_healthy(event):
     verdict, lines, texts = health_after(event)
     assert (verdict, len(lines)) == ("healthy", len(texts))
+
+
+@pytest.mark.parametrize("event", [Event.STALLED, Event.STOPPING])
+def test_a_node_that_is_briefly_not_ready_degrades_the_cluster(event):
+    assert health_after(event)[0] == "degraded"
+
+
+@pytest.mark.parametrize("state", ["up", "joining", "leaving"])
+def test_a_node_that_is_not_ready_degrades_the_cluster_in_any_state(state):
+    cluster = copy.deepcopy(HEALTHY)
+    cluster["members"][0]["state"] = state
+    cluster["members"][0]["report"]["not_ready"] = "it is catching up"
+    health = assess(cluster)
+    assert (health["verdict"], health["reasons"][0]["text"]) == ("degraded", "n1 is not ready: it is catching up")
+
+
+@pytest.mark.parametrize(("ring", "verdict"), [([{"id": 1}], "degraded"), ([], "healthy")])
+def test_a_ring_member_that_is_not_in_sync_degrades_the_cluster_without_a_report(ring, verdict):
+    member = HEALTHY["members"][0] | {"level": False, "report": None, "report_error": "earlier release"}
+    assert assess(HEALTHY | {"ring": ring, "members": [member]})["verdict"] == verdict
 
 
 @pytest.mark.parametrize("event", [Event.FORK_FOUND, Event.DUPLICATE_FOUND, Event.CLOCK_AHEAD, Event.CUT_OFF])

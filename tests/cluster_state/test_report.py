@@ -6,7 +6,9 @@ import json
 
 import msgspec
 
+from hypercache.cluster.clients.member_commands import member_facts
 from hypercache.cluster_state.commands import BeginPlan, CreateStore, SetMemberState
+from hypercache.cluster_state.feature_level import Announcement
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.ring_actions import PlanProgress
@@ -87,3 +89,16 @@ def test_a_node_without_a_cluster_has_a_report_too() -> None:
     report = status_report(ControlState(), GroupStatus(5))
     assert (report["cluster_id"], report["leader"], report["members"], report["plan"]) == (0, 0, [], None)
     assert msgspec.json.decode(msgspec.json.encode(report)) == report
+
+
+def test_a_member_that_is_down_is_not_in_sync() -> None:
+    plane = founded(2)
+    plane.apply(SetMemberState(1, MemberState.DOWN))
+    assert status_report(plane.state, GroupStatus(2))["members"][0]["level"] is False
+    assert not member_facts(plane.state, plane.state.members[1], 0, own_id=2).is_in_sync
+
+
+def test_a_member_is_not_in_sync_while_its_restart_is_not_committed() -> None:
+    state = founded(2).state
+    reports = (status_report(state, GroupStatus(2, announced={1: Announcement(boot, 0, 5)})) for boot in (1, 2))
+    assert [each["members"][0]["level"] for each in reports] == [True, False]

@@ -137,5 +137,5 @@ def member_facts(state: ControlState, member: Member, slots: int, *, own_id: int
         is_self=member.node_id == own_id,
         vnodes=member.vnodes if member.may_vote else 0,
         slots=slots,
-        is_in_sync=member.is_in_sync,
+        is_in_sync=member.is_in_sync and member.is_alive,
     )
