@@ -8,6 +8,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from hypercache.testing.cluster._copies.simulation import COPIES_SECONDS, CopiesOutcome, simulate_copies
+from hypercache.testing.cluster._copies.verdict import Tally
 from hypercache.testing.cluster.quorum_scenarios import DATAPLANE_SECONDS, simulate_data
 from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
 from hypercache.testing.cluster.standby.simulation import STANDBY_SECONDS, simulate_standby
@@ -19,6 +21,7 @@ _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {
     "dataplane": (simulate_data, DATAPLANE_SECONDS),
     "cluster": (simulate_cluster, CLUSTER_SECONDS),
     "standby": (simulate_standby, STANDBY_SECONDS),
+    "copies": (simulate_copies, COPIES_SECONDS),
 }
 
 
@@ -37,6 +40,7 @@ def main(arguments: list[str] | None = None) -> int:
         return 0
     first, _, last = given.seeds.partition("-")
     failures = count = answered = 0
+    tally = Tally()
     for result in run_seeds(range(int(first), int(last or first) + 1), seconds, given.jobs, run):
         count += 1
         if isinstance(result, str):
@@ -45,6 +49,10 @@ def main(arguments: list[str] | None = None) -> int:
             sys.stdout.flush()
         else:
             answered += result.answered
+            if isinstance(result, CopiesOutcome):
+                tally += result.tally
+    if tally.transactions:
+        sys.stdout.write(f"in the runs that passed: {tally}\n")
     sys.stdout.write(f"{count} runs, {answered} operations answered, {failures} failed\n")
     return 1 if failures else 0
 
@@ -59,11 +67,16 @@ def _parser() -> argparse.ArgumentParser:
         "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores"
     )
     kind.add_argument("--standby", dest="kind", action="store_const", const="standby", help="simulate a cluster and its standby")
+    kind.add_argument(
+        "--copies", dest="kind", action="store_const", const="copies", help="check that transactions in async stores stay whole"
+    )
     parser.set_defaults(kind="group")
     parser.add_argument("--seed", type=int, help="run one seed and print its outcome")
     parser.add_argument("--seeds", default="0-99", help="range of seeds to run: FIRST-LAST")
     lengths = ", ".join(f"{seconds:g} for a {name}" for name, (_, seconds) in _KINDS.items())
     parser.add_argument("--seconds", type=float, help=f"virtual duration of each run ({lengths})")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes")
-    parser.add_argument("--trace", action="store_true", help="with --seed: also print the digest of all events")
+    parser.add_argument(
+        "--trace", action="store_true", help="with --seed: also print the digest of all events; with --copies, the events too"
+    )
     return parser

@@ -31,7 +31,9 @@ class Host(Machine[SimulatedNode]):
 
     def _assemble(self, clock: NodeClock) -> SimulatedNode:
         self.disk.ends.append(LogPosition(self.identity.boot))
-        return SimulatedNode(self._world, self, clock)
+        self.node = SimulatedNode(self._world, self, clock)
+        self._world.started(self)
+        return self.node
 
     def _crash_disk(self, node: SimulatedNode, *, durable: bool) -> None:
         # The last commits may not be on disk yet. But a restart never finds less than an earlier one did.

@@ -61,6 +61,7 @@ class Machine(Generic[_Process]):
     def __init__(self, world: World, number: int, ahead: float, name: str) -> None:
         self.number = number
         self.name = name
+        self.zone = ""  # if set, it overrides ``node.zone``
         self.ahead = ahead  # clock offset from the true time, in seconds
         self.rate = 1.0  # the rate of its monotonic clock, from the next start
         self.overrides_file = MemoryOverrides()

@@ -15,6 +15,7 @@ from hypercache.cluster_state.commands import AddMember
 from hypercache.cluster_state.sharding import anchor_slot
 from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.config import Settings, load_settings
+from hypercache.listeners import Listeners
 from hypercache.plugin_loader import Plugins
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.ring import SlotTable
@@ -36,6 +37,7 @@ class World:
 
     ``weights`` has each founder's number of virtual nodes, and ``ahead`` its clock offset in seconds. ``overrides`` are settings
     for all nodes, each ``section.key=value``. A cluster with a ``neighbour`` shares its clock, and has other node ids.
+    ``node_ids`` replaces the ids 1, 2, ... of the first nodes, and the nodes take turns in ``zones``.
     """
 
     def __init__(
@@ -46,6 +48,8 @@ class World:
         overrides: Iterable[str] = (),
         plugins: Plugins | None = None,
         neighbour: World | None = None,
+        node_ids: Sequence[int] = (),
+        zones: Sequence[str] = (),
     ) -> None:
         self.plugins = plugins or Plugins()
         self.seed = seed
@@ -64,15 +68,18 @@ class World:
         self.loss = self.duplication = 0.0  # the probabilities that a quorum request is dropped, and that it arrives twice
         self.stepped_at = -inf  # the true time at which the last `step_clocks` is complete
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
+        self.started: Listeners[[Host]] = Listeners()  # called when a node has been assembled, before it starts
+        self._node_ids, self._zones = node_ids, zones
         # The machines of the nodes and of the proxies, by their node ids.
-        first = self._id_offset + 1
-        self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, first)}
+        self.hosts: dict[int, Host] = {}
+        for each in ahead:
+            self._add_host(each, member=True)
         self.proxies: dict[int, ProxyHost] = {}
         self.storage_nodes: dict[int, Machine[Any]] = {}  # see `_storage.add_storage_node`
         self._table: SlotTable | None = None
         self._table_of: object = None
         self.founders = {
-            number: _founder(self.hosts[number], vnodes, self.settings) for number, vnodes in enumerate(weights, first)
+            host.number: _founder(host, vnodes, self.settings) for host, vnodes in zip(self.hosts.values(), weights, strict=False)
         }
         level = self.settings.cluster.max_feature_level or FEATURE_LEVEL
         self.log.found(list(self.founders.values()), self.settings.replication.replicas, level, self.cluster_id)
@@ -92,9 +99,19 @@ class World:
 
     def add(self, ahead: float) -> Host:
         """Start a new node that joins the others."""
-        number = self._id_offset + len(self.hosts) + 1
-        host = self.hosts[number] = Host(self, number, ahead, member=False)
+        host = self._add_host(ahead, member=False)
         host.start()
+        return host
+
+    def _add_host(self, ahead: float, *, member: bool) -> Host:
+        index = len(self.hosts)
+        host = Host(self, self._id_offset + index + 1, ahead, member=member)
+        if index < len(self._node_ids):
+            # Its name and address still follow from its position.
+            host.number = host.identity.node_id = self._node_ids[index]
+        if self._zones:
+            host.zone = self._zones[index % len(self._zones)]
+        self.hosts[host.number] = host
         return host
 
     def add_proxy(self, *overrides: str, ahead: float = 0.0) -> ProxyHost:
@@ -118,7 +135,7 @@ class World:
             cluster = replace(
                 cluster, join=tuple(each.address for each in self.hosts.values() if each is not host and not each.left)
             )
-        return replace(settings, cluster=cluster)
+        return replace(settings, cluster=cluster, node=replace(settings.node, zone=host.zone or settings.node.zone))
 
     def table(self) -> SlotTable:
         """Return the slot table of the default store in the latest committed state."""

@@ -37,7 +37,9 @@ def difference(source: World, standby: World) -> str:
         stores = {node.env.identity.node_id: node.keyspace.stores.get(name) for node in nodes}
         for key in sorted({key for store in stores.values() if store is not None for key in store.keys()}):  # noqa: SIM118 - not a dict
             copies = {
-                number: _copy(stores.get(number), key, now_ms) for each in (source, standby) for number in _holders(each, name, key)
+                number: copy_of(stores.get(number), key, now_ms)
+                for each in (source, standby)
+                for number in _holders(each, name, key)
             }
             if len(set(copies.values())) > 1:
                 return f"{key!r} in {name} differs: {copies}"
@@ -60,7 +62,7 @@ def _holders(world: World, store: str, key: bytes) -> tuple[int, ...]:
     return tuple(running_nodes(world)[0].sharding.ring.committed.of(store).holders(slot_of(key), count or state.replicas))
 
 
-def _copy(store: Store | None, key: bytes, now_ms: int) -> Copy | None:
+def copy_of(store: Store | None, key: bytes, now_ms: int) -> Copy | None:
     """Return a node's record; None if it has none, or if the record has expired by the fastest clock."""
     record = None if store is None else store.record(key)
     if record is None or 0 < record.deadline <= now_ms:

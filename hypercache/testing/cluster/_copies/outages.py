@@ -1,0 +1,138 @@
+"""Records which nodes have failed when, and which slots the nodes have reported as merged."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from hypercache.slots import slots_in
+from hypercache.testing.cluster._copies.scenarios import LEVEL_WITHOUT_EPOCHS
+
+if TYPE_CHECKING:
+    from hypercache.testing.cluster._copies.scenarios import CopiesScenario
+    from hypercache.testing.cluster.host import Host
+    from hypercache.testing.cluster.world import World
+
+_POLL_SECONDS: Final = 0.1
+_CALM_SECONDS: Final = 1.0
+"""An outage ends when the cluster has been healthy for so long. A node may notice a stall or a partition only after its end."""
+
+_VOTERS_MIN_COUNT: Final = 3
+
+
+@dataclass
+class Outage:
+    """The time from a failure or the start of a plan until the cluster is healthy again."""
+
+    start: float
+    level: int  # the feature level at its start
+    culprits: set[int]  # each node whose failure alone explains all faults
+    end: float = inf
+    complications: set[str] = field(default_factory=set)  # why it is more than the failure of one node among enough others
+    died: set[int] = field(default_factory=set)
+    merged: set[int] = field(default_factory=set)  # the slots that a node has merged, or served without the agreed history
+    has_fault: bool = False
+    has_plan: bool = False
+
+    def __str__(self) -> str:
+        kind = ", ".join(sorted(self.complications)) or ("one node fails" if self.has_fault else "no node fails")
+        return f"{self.start:.2f} to {self.end:.2f} at level {self.level}: {kind}; {len(self.merged)} slots logged as merged"
+
+
+class Outages:
+    """Observes a cluster. Create it before the nodes start, and call `observe` after each fault."""
+
+    def __init__(self, world: World, scenario: CopiesScenario) -> None:
+        self.all: list[Outage] = []
+        self._world = world
+        self._scenario = scenario
+        self._starts: dict[int, int] = {}  # `Host.starts` of the nodes that were up at the last observation
+        self._failed_at: dict[int, list[float]] = {}  # by node, the observations at which it had failed or was out of sync
+        self._troubled_at = -inf
+        self._reports_merges = False
+        world.started.subscribe(self._watch_merges)
+
+    @property
+    def current(self) -> Outage | None:
+        """The outage that has not ended."""
+        return self.all[-1] if self.all and self.all[-1].end == inf else None
+
+    def start(self) -> None:
+        """Observe periodically."""
+        self.observe()
+        self._world.clock.schedule(_POLL_SECONDS, self.start)
+
+    def since(self, time: float) -> list[Outage]:
+        """Return the outages that had not ended at some time."""
+        return [each for each in self.all if each.end >= time]
+
+    def has_failed(self, node: int, start: float, end: float) -> bool:
+        """Return whether a node was dead, paused, cut off or out of sync at some time in a period."""
+        return any(start - _POLL_SECONDS <= each <= end for each in self._failed_at.get(node, ()))
+
+    def observe(self) -> None:
+        """Begin, update or end an outage."""
+        world, now = self._world, self._world.clock.seconds()
+        state = world.log.state
+        hosts = [host for host in world.hosts.values() if not host.left]
+        starts = {host.number: host.starts for host in hosts if host.alive}
+        died = {number for number, count in self._starts.items() if starts.get(number) != count}
+        self._starts = starts
+        down = {host.number for host in hosts if not host.is_running or host.is_stopping or host.number in died}
+        behind = {host.number for host in hosts if not self._is_in_sync(host)}
+        for number in down | behind | died | {number for pair in world.wires.cut for number in self._cut_off(pair)}:
+            self._failed_at.setdefault(number, []).append(now)
+        if not (down or behind or died or world.wires.cut or world.log.lagging or state.plan or not world.log.leader):
+            if self.current is not None and now >= self._troubled_at + _CALM_SECONDS:
+                self.current.end = now
+            return
+        outage = self._troubled()
+        outage.died |= died
+        outage.has_plan |= state.plan is not None
+        for explanation in (*({each} for each in down | world.log.lagging), *world.wires.cut):
+            outage.has_fault = True
+            outage.culprits.intersection_update(explanation)
+        is_leaving_blind = any(host.is_stopping and host.number in pair for host in hosts for pair in world.wires.cut)
+        complications = {
+            "several nodes fail": not outage.culprits,
+            "slots move": outage.has_plan,
+            "a node is cut off during its handover": is_leaving_blind,
+            "there is one replica": self._scenario.replicas == 1,
+            "there are two nodes": min(len(state.voters), len(state.ring)) < _VOTERS_MIN_COUNT,
+        }
+        outage.complications.update(name for name, holds in complications.items() if holds and outage.has_fault)
+
+    def _troubled(self) -> Outage:
+        """Return the current outage, which begins now if there is none."""
+        world = self._world
+        self._troubled_at = world.clock.seconds()
+        if self.current is None:
+            level = world.log.state.feature_level if self._reports_merges else LEVEL_WITHOUT_EPOCHS
+            self.all.append(Outage(self._troubled_at, level, set(world.hosts)))
+        return self.all[-1]
+
+    def _is_in_sync(self, host: Host) -> bool:
+        member = self._world.log.state.members.get(host.number)
+        if member is None or host.node is None or not member.may_be_primary or member.boot != host.identity.boot:
+            return False
+        return self.current is None or not host.node.sharding.not_ready_reason(has_leader=bool(host.node.control.leader))
+
+    def _cut_off(self, pair: tuple[int, int]) -> list[int]:
+        """Return those ends of a blocked link that do not reach a majority of the voters."""
+        log = self._world.log
+        voters = log.state.voters
+        nodes = [end for end in pair if end in self._world.hosts]
+        return [node for node in nodes if sum(log.reaches(node, voter) for voter in voters) <= len(voters) // 2]
+
+    def _watch_merges(self, host: Host) -> None:
+        def merged(store: str, slots: int) -> None:
+            if store == self._scenario.store and self._starts:
+                self._world.trace(f"{host.name} reports {slots.bit_count()} slots as unclean")
+                self._troubled().merged.update(slots_in(slots))
+
+        assert host.node is not None
+        copies = getattr(host.node.sharding.replication, "copies", None)
+        if copies is not None:
+            self._reports_merges = True
+            copies.unclean.subscribe(merged)

@@ -1,0 +1,137 @@
+"""The parameters of a run. A seed draws each of them independently, whatever the release under test supports."""
+
+from __future__ import annotations
+
+import random
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+from hypercache.store import DEFAULT_STORE
+
+TYPES: Final = ("string", "list", "set", "hash", "zset", "stream")
+LEVEL_WITHOUT_EPOCHS: Final = 5
+"""The last feature level at which nodes do not log their merges."""
+
+JOINS_MAX_COUNT: Final = 2
+
+_SIZES: Final = {2: 6, 3: 52, 4: 18, 5: 15, 6: 3, 7: 3, 8: 1, 9: 2}
+"""The weight of each cluster size. A run costs about the square of the size."""
+
+_FAULTS: Final = {"crash": 2.0, "stop": 1.0, "sleep": 1.0, "isolate": 1.0, "cut_off": 3.0, "flap": 2.0, "reset": 0.5, "slow": 0.7}
+_MOVES: Final = {"join": 0.7, "leave": 0.7, "weigh": 0.5}
+_WIDE_FAULTS: Final = {"split": 1.5, "blackout": 0.3, "lag": 0.5, "depose": 0.5}
+_HELD_EVERY_COUNT: Final = 10
+
+
+class Mode(StrEnum):
+    """The sharding mode of the store, and how the clients use it."""
+
+    ON = "on"
+    OFF = "off"
+    AUTO = "auto"
+    """No scripts, so the store stays sharded."""
+    SCRIPTS = "auto with scripts"
+    CROSS_SLOT = "auto with transactions across slots"
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether the store has one primary even in a partition."""
+        return self in (Mode.OFF, Mode.CROSS_SLOT)
+
+
+class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of a run."""
+
+    # The cluster
+    nodes: int = 3
+    node_ids: tuple[int, ...] = ()  # of the founders and of the nodes that join; empty for 1, 2, ...
+    zones: int = 0
+    skew: float = 0.0  # maximum clock error in seconds
+    held: int = 0  # the number of nodes that start with ``cluster.max_feature_level`` at `LEVEL_WITHOUT_EPOCHS`
+    source_nodes: int = 0  # if not 0, the cluster begins as the standby of one with so many nodes, and is promoted by force
+    # The store
+    store: str = DEFAULT_STORE
+    replicas: int = 3
+    default_replicas: int = 3  # differs from `replicas` only for a named store
+    mode: Mode = Mode.AUTO
+    on_partition: str = "serve"
+    has_log: bool = False  # whether a node's records usually survive a restart
+    has_tier: bool = False
+    repair_interval: int = 10
+    window: int = 200
+    # The keys
+    types: tuple[str, ...] = TYPES
+    has_plain_names: bool = False  # whether a group has the key ``k`` besides ``{k}`` and ``{k}x``
+    large: float = 0.0  # the share of the keys that are replicated as deltas
+    removals: tuple[str, ...] = ()  # how transactions remove data: "delete", "expire" and "expire fields"
+    has_expired_events: bool = False
+    eviction: str = ""  # the eviction policy; empty for no memory limit
+    # The faults
+    faults: dict[str, float] = {}  # the weight of each method of `CopiesNemesis`
+    every: float = 1.0  # mean seconds between faults
+    singly: bool = True  # whether a node fails only while all others are in sync
+    older_files: float = 0.0  # the probability that a node with a log restarts from older files
+
+    @property
+    def merges_independent_keys(self) -> bool:
+        """Whether the writes of both sides of a partition to independent keys must survive."""
+        return self.on_partition == "serve" and not self.mode.is_exclusive
+
+    def __str__(self) -> str:
+        return ", ".join(f"{name}={value}" for name, value in msgspec.structs.asdict(self).items() if value)
+
+
+def copies_scenario_of(seed: int) -> CopiesScenario:
+    """Return the scenario for a seed. In every tenth, some or all nodes hold the feature level."""
+    rng = random.Random(f"copies {seed}")
+
+    def chance(probability: float) -> bool:
+        return rng.random() < probability
+
+    is_held = seed % _HELD_EVERY_COUNT == _HELD_EVERY_COUNT - 1
+    # Below the level with epochs, any second failure excuses a violation.
+    singly = chance(0.5) or is_held
+    nodes = max(rng.choices(list(_SIZES), list(_SIZES.values()))[0], 3 if is_held else 2)
+    replicas = max(rng.choice((1, 2, 2, 2, 3, 3, 3, 3, 3, 3)), 2 if is_held else 1)
+    is_named = chance(0.3)
+    mode = rng.choice([Mode.ON, Mode.OFF, Mode.AUTO, *([Mode.SCRIPTS, Mode.CROSS_SLOT] if nodes <= replicas else [])])
+    backing = rng.choices(("none", "tier", "source"), (7, 1.5, 1.5))[0]
+    kinds = _FAULTS | (_MOVES if chance(0.3) else {}) | ({} if singly else _WIDE_FAULTS)
+    faults = {kind: weight for kind, weight in kinds.items() if chance(0.6)}
+    if not faults.keys() & {"crash", "cut_off", "flap"}:
+        faults[rng.choice(("crash", "cut_off", "flap"))] = 2.0
+    if chance(0.25):
+        faults["age"] = 1.5
+    held = rng.choice((1, 1, 2, nodes)) if is_held else 0
+    if held and chance(0.6):
+        faults["upgrade"] = 4.0
+    node_ids = tuple(rng.getrandbits(64) for _ in range(nodes + JOINS_MAX_COUNT))
+    return CopiesScenario(
+        nodes=nodes,
+        node_ids=node_ids if chance(0.5) else (),
+        zones=rng.choice((0, 0, 0, 2, 3)),
+        skew=rng.choice((0.0, 0.0, 0.05, 2.0)),
+        held=held,
+        source_nodes=min(rng.choice((1, 1, 3)), replicas if mode is Mode.CROSS_SLOT else 3) if backing == "source" else 0,
+        store="named" if is_named else DEFAULT_STORE,
+        replicas=replicas,
+        default_replicas=rng.choice((1, 2, 3)) if is_named else replicas,
+        mode=mode,
+        on_partition=rng.choice(("serve", "serve", "serve", "refuse")),
+        has_log=chance(0.6),
+        has_tier=backing == "tier",
+        repair_interval=rng.choice((2, 10)),
+        window=rng.choice((2, 200, 200)),
+        types=rng.choice((TYPES, TYPES, (rng.choice(TYPES),))),
+        has_plain_names=chance(0.5),
+        large=rng.choice((0.0, 0.3)),
+        removals=tuple(kind for kind in ("delete", "expire", "expire fields") if chance(0.5)),
+        has_expired_events=chance(0.5),
+        eviction=rng.choice(("volatile-lru", "volatile-random")) if chance(0.12) else "",
+        faults=faults,
+        every=rng.choice((0.5, 1.0) if singly else (1.0, 2.5)),
+        singly=singly,
+        older_files=rng.choice((0.0, 0.4)),
+    )

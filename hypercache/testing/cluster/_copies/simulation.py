@@ -1,0 +1,273 @@
+"""One seeded run of the general check.
+
+Clients send transactions while nodes fail. After the faults, the cluster must settle, its replicas must be equal, and
+`hypercache.testing.cluster._copies.verdict` judges each transaction.
+"""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.cluster_state.state import Role
+from hypercache.store import DEFAULT_STORE
+from hypercache.testing.cluster._copies.events import Events
+from hypercache.testing.cluster._copies.load import MAXMEMORY_BYTES, CopiesLoad
+from hypercache.testing.cluster._copies.nemesis import CopiesNemesis
+from hypercache.testing.cluster._copies.outages import Outages
+from hypercache.testing.cluster._copies.scenarios import LEVEL_WITHOUT_EPOCHS, CopiesScenario, Mode, copies_scenario_of
+from hypercache.testing.cluster._copies.transactions import TTL_MAX_MS, Key, ids_in
+from hypercache.testing.cluster._copies.verdict import Tally, Verdict
+from hypercache.testing.cluster._storage import add_storage_node
+from hypercache.testing.cluster.serving.client import PersistentClient
+from hypercache.testing.cluster.standby.contents import copy_of
+from hypercache.testing.cluster.standby.pair import NAME, REMOTE, Pair, is_error, row_of
+from hypercache.testing.cluster.world import World
+from hypercache.testing.raft.invariants import InvariantError
+from hypercache.testing.raft.simulation import Outcome, SimulationError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hypercache.testing.cluster._copies.transactions import Command, Transaction
+
+COPIES_SECONDS: Final = 14.0
+
+_VNODES_COUNT: Final = 64
+_START_SECONDS: Final = 1.0
+_AFTERMATH_SECONDS: Final = 1.0
+"""The longest time for which the clients continue after the repair of all faults."""
+
+_RETRY_SECONDS: Final = 0.25
+_FILLERS_COUNT: Final = 100
+
+
+class CopiesOutcome(Outcome, frozen=True):
+    """The statistics of a run."""
+
+    tally: Tally
+
+
+def simulate_copies(
+    seed: int, seconds: float = COPIES_SECONDS, scenario: CopiesScenario | None = None, *, traced: bool = False
+) -> CopiesOutcome:
+    """Run one simulation with faults for ``seconds`` of virtual time. Raises SimulationError if an invariant is violated.
+
+    By default the seed determines the scenario. ``traced`` prints all events.
+    """
+    run = _Run(seed, scenario or copies_scenario_of(seed))
+    try:
+        with run.events.watching_logs(run.operator.violated):
+            verdict = run.play(seconds)
+    except InvariantError as error:
+        raise run.failure(seconds, str(error), run.events.report()) from error
+    except Exception as error:
+        raise run.failure(seconds, f"{error!r}\n{traceback.format_exc()}", run.events.report()) from error
+    finally:
+        if traced:
+            sys.stdout.writelines(f"{run.events.named(line)}\n" for line in run.events.events)
+    if verdict.violations:
+        transaction, violation = verdict.violations[0]
+        text = f"{violation}: {transaction}\n{run.whereabouts(transaction)}\n{len(verdict.violations)} violations; {verdict.tally}"
+        raise run.failure(seconds, text, run.events.report(transaction.group, transaction.sent_at))
+    log = run.world.log
+    return CopiesOutcome(seed, run.load.answered, log.last, log.term, run.world.wires.carried, run.events.digest, verdict.tally)
+
+
+class _Run:
+    """One simulation run."""
+
+    def __init__(self, seed: int, scenario: CopiesScenario) -> None:
+        self._scenario = scenario
+        size, zones = scenario.nodes, [f"zone{number}" for number in range(scenario.zones)]
+        world = self.world = World(
+            seed, [_VNODES_COUNT] * size, [0.0] * size, _settings(scenario), node_ids=scenario.node_ids, zones=zones
+        )
+        for index, host in enumerate(world.hosts.values()):
+            host.ahead = world.random.uniform(-1, 1) * scenario.skew
+            host.is_upgraded = index >= scenario.held
+        size = scenario.source_nodes
+        self._source = World(seed, [_VNODES_COUNT] * size, [0.0] * size, _settings(scenario), neighbour=world) if size else world
+        self._worlds = world.link.worlds
+        self.operator = Pair(self._source, world)
+        self.events = Events(self._worlds)
+        self._outages = Outages(world, scenario)
+        self._nemesis = CopiesNemesis(world, scenario, self._outages)
+        self.load = CopiesLoad(world, self._source, scenario, self._outages)
+        self._is_copy_partial = False
+        self._found: dict[Key, set[int]] = {}
+
+    def play(self, seconds: float) -> Verdict:
+        """Run the workload with faults, repair them, and judge the result. Raises InvariantError if the cluster does not settle."""
+        world, operator, scenario = self.world, self.operator, self._scenario
+        self._set_up()
+        self._outages.start()
+        self.load.start()
+        self._nemesis.start()
+        if scenario.source_nodes:
+            self._schedule_promotion(seconds)
+        operator.run(seconds)
+        self._nemesis.stop()
+        operator.run(world.random.random() * _AFTERMATH_SECONDS)
+        operator.wait(lambda: "" if self.load.target is world else "the standby cannot be promoted")
+        self.load.stop()
+        expired_at = world.clock.seconds() + TTL_MAX_MS / 1000 + 2 * scenario.skew if scenario.removals else 0.0
+        operator.wait(lambda: "" if self.load.is_idle else "commands have no reply")
+        operator.await_settled(world)
+        operator.wait(self._unready_reason)
+        operator.run(expired_at - world.clock.seconds())
+        operator.wait(self._difference, step=1.0)
+        self._read_all()
+        verdict = Verdict(self._found, self._outages, skew=scenario.skew, is_copy_partial=self._is_copy_partial)
+        verdict.judge(self.load.transactions)
+        return verdict
+
+    # Before the faults
+
+    def _set_up(self) -> None:
+        operator, scenario, source = self.operator, self._scenario, self._source
+        for each in self._worlds:
+            each.start()
+        if scenario.has_tier:
+            add_storage_node(self.world)
+        operator.run(_START_SECONDS)
+        if scenario.store != DEFAULT_STORE:
+            limit = ("MAXMEMORY", MAXMEMORY_BYTES, "EVICTION", scenario.eviction) if scenario.eviction else ()
+            operator.require(source, "HYPERCACHE.STORE", "CREATE", scenario.store, "REPLICAS", scenario.replicas, *limit)
+        operator.await_settled(*self._worlds)
+        # The first script or transaction across slots unshards the store.
+        if scenario.mode is Mode.SCRIPTS:
+            operator.require(source, "EVAL", "return redis.call('DEL', KEYS[1])", 1, "a", store=scenario.store)
+        elif scenario.mode is Mode.CROSS_SLOT:
+            operator.require(source, "MSETNX", "a", 1, "b", 1, store=scenario.store)
+        if scenario.eviction:
+            self._ask(source, [self.load.filler() for _ in range(_FILLERS_COUNT)])
+        if scenario.source_nodes:
+            operator.require(source, REMOTE, "ADD", NAME, *(host.address for host in self.world.hosts.values()))
+            operator.await_streaming()
+        operator.run(_RETRY_SECONDS)
+        operator.await_settled(*self._worlds)
+
+    # The promotion
+
+    def _schedule_promotion(self, seconds: float) -> None:
+        """Let the source fail at a random time, or soon after the standby's first fault."""
+        world = self.world
+
+        def after_fault() -> None:
+            if self._outages.current is not None:
+                self._nemesis.injected.remove(after_fault)
+                world.clock.schedule(world.random.random() * world.random.choice((0.5, 3.0)), self._lose_source)
+
+        if world.random.random() < 0.7:
+            self._nemesis.injected.subscribe(after_fault)
+        world.clock.schedule(world.random.uniform(0.2, 0.7) * seconds, self._lose_source)
+
+    def _lose_source(self) -> None:
+        if any(host.alive for host in self._source.hosts.values()):
+            self.world.trace("the source fails")
+            for host in self._source.hosts.values():
+                host.die()
+            self._promote()
+
+    def _promote(self) -> None:
+        """Ask a random node until one succeeds. Another is asked meanwhile, because the first may be cut off."""
+        world = self.world
+
+        def on_reply(reply: Any) -> None:
+            if self.load.target is not world:
+                world.trace(f"PROMOTE replies {reply}")
+                if not is_error(reply):
+                    self._is_copy_partial, self.load.target = bool(row_of(reply)["syncing-slots"]), world
+
+        def assume_partial_copy() -> None:
+            # The reply is lost, and with it the number of slots that were syncing.
+            if self.load.target is not world:
+                self._is_copy_partial, self.load.target = True, world
+
+        if world.log.state.remotes[NAME].role is Role.SOURCE:
+            world.clock.schedule(_RETRY_SECONDS, assume_partial_copy)
+        else:
+            self.operator.send(world, [(REMOTE, "PROMOTE", NAME, "FORCE")], on_reply)
+            world.clock.schedule(_RETRY_SECONDS, self._promote)
+
+    # After the faults
+
+    def _unready_reason(self) -> str:
+        for number, host in self.world.hosts.items():
+            node = host.node if self.world.log.state.in_ring(number) else None
+            if node is not None and (reason := node.sharding.not_ready_reason(has_leader=bool(node.control.leader))):
+                return f"{host.name} is not ready: {reason}"
+        return self.world.unsettled_reason()
+
+    def _difference(self) -> str:
+        """Describe a key whose replicas differ, or return an empty string."""
+        nodes = {number: host.node for number, host in self.world.hosts.items() if host.node is not None}
+        now_ms = max(node.now_ms() for node in nodes.values())
+        stores = {number: node.keyspace.stores.get(self._scenario.store) for number, node in nodes.items()}
+        for key in self.load.keys:
+            copies = {number: copy_of(stores.get(number), key.name, now_ms) for number in self.load.holders(key)}
+            if len(set(copies.values())) > 1:
+                return f"the replicas of {key} ({key.type}) differ: {copies}"
+        return self.world.unsettled_reason()
+
+    def _read_all(self) -> None:
+        """Read as a client does, which includes the storage tier."""
+        keys = self.load.keys
+
+        def complaint() -> str:
+            replies = self._ask(self.world, [key.read() for key in keys])
+            if errors := [(str(key), reply) for key, reply in zip(keys, replies, strict=True) if is_error(reply)]:
+                return f"keys cannot be read: {errors[:3]}"
+            self._found = {key: ids_in(reply) for key, reply in zip(keys, replies, strict=True)}
+            return ""
+
+        self.operator.wait(complaint, step=1.0)
+
+    def _ask(self, world: World, commands: Sequence[Command]) -> list[Any]:
+        host = world.random.choice([host for host in world.hosts.values() if host.is_running and not host.left])
+        replies = PersistentClient(world, host).send([(b"SELECT", self._scenario.store.encode()), *commands])
+        self.operator.wait(lambda: "" if len(replies) > len(commands) else f"{host.name} does not reply", step=0.02)
+        return replies[1:]
+
+    # Reports
+
+    def whereabouts(self, transaction: Transaction) -> str:
+        """Describe when a transaction was sent, and which ids its keys have."""
+        lines = [f"sent at {transaction.sent_at:.3f}; slots {sorted(transaction.slots)}"]
+        for key in dict.fromkeys(transaction.all_keys):
+            ids = " ".join(map(str, sorted(self._found[key])))
+            lines.append(f"  {key} on {list(self.load.holders(key))} has {ids}")
+        return "\n".join(lines)
+
+    def failure(self, seconds: float, violation: str, events: list[str]) -> SimulationError:
+        """Return the error that reports a violation."""
+        text = self.events.named("\n".join((violation, *(f"outage from {each}" for each in self._outages.all))))
+        return SimulationError(self.world.seed, seconds, f"{text}\nscenario: {self._scenario}", events, "--copies ")
+
+
+def _settings(scenario: CopiesScenario) -> list[str]:
+    settings = [
+        "resp.databases=1",
+        "cluster.forward_timeout=2",
+        f"cluster.sharding={scenario.mode.partition(' ')[0]}",
+        f"cluster.on_partition={scenario.on_partition}",
+        f"replication.replicas={scenario.default_replicas}",
+        f"replication.repair_interval={scenario.repair_interval}",
+        f"replication.window={scenario.window}",
+    ]
+    if "age" in scenario.faults:
+        # Until the next heartbeat, a step would look like a clock that is ahead.
+        settings.append("replication.clock_skew_max=3600")
+    if scenario.has_tier:
+        settings.append("persistence.mode=storage")
+    if scenario.held:
+        settings.append(f"cluster.max_feature_level={LEVEL_WITHOUT_EPOCHS}")
+    if scenario.has_expired_events:
+        settings.append("resp.notify_keyspace_events=Ex")
+    if scenario.source_nodes:
+        settings.append("remote.listen=127.0.0.1:7381")
+    if scenario.eviction and scenario.store == DEFAULT_STORE:
+        settings += [f"memory.maxmemory={MAXMEMORY_BYTES}", f"memory.policy={scenario.eviction}"]
+    return settings
