@@ -30,8 +30,8 @@ from hypercache.former_names.members import RENAMED
 from hypercache.former_names.modules import MOVED
 from hypercache.former_names.parameters import PARAMETERS
 from hypercache.listeners import Listeners
+from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication.stream.inbound import InboundStream
-from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.resp import placement
 from hypercache.search.index import Index
 from hypercache.search.query_parser import parse_query

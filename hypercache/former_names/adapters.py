@@ -260,7 +260,7 @@ ADAPTERS: Final = {
     "replication.stream.feed": _add_holds,
     "replication.stream.replicator": _adapt_replicator,
     "replication.sync.groups": _report_awaited_slots,
-    "replication.sync.stale_writes": _default_failover_records,
+    "replication._legacy.stale_writes": _default_failover_records,
     "replication.write_history": serving.adapt_write_history,
     "resp.client_writes": serving.adapt_client_writes,
     "resp.table": _add_everywhere,

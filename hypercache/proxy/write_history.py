@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.replication.write_history import WriteHistory
+from hypercache.replication.write_history import WriteHistory, failed_between
 from hypercache.resp.client_writes import NO_POSITION
 from hypercache.wire import NodeType
 
@@ -68,7 +68,7 @@ class ProxyWriteHistory(WriteHistory):
         holders = set(new.other_nodes())
         # In the versions that this proxy has missed, a node may have failed and returned.
         has_gap = 0 < old.version < new.version - 1
-        for node_id in holders.union(old.other_nodes()) if has_gap else holders.intersection(old.live - new.live):
+        for node_id in holders.union(old.other_nodes()) if has_gap else holders.intersection(failed_between(old, new)):
             self.member_lost(node_id, old, now_ms)
         for node_id in set(old.other_nodes()) - holders:
             self._boots.pop(node_id, None)

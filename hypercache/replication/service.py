@@ -8,6 +8,8 @@ from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.cluster_state.state import ControlState
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.replication._legacy.recorded_failovers import LocalLog, RecordedFailovers
+from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
@@ -21,9 +23,7 @@ from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
-from hypercache.replication.sync.recorded_failovers import LocalLog, RecordedFailovers
 from hypercache.replication.sync.repair import Repair
-from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.wire.messages import RecordsTaken
 
 if TYPE_CHECKING:

@@ -34,6 +34,7 @@ class ReplicaAcks(WriteHistory):
         voters: returns the voting members of the Raft group.
         is_fenced: returns `is_fenced` for the name of a store.
         has_received: returns `has_received` for the name of a store, a node and a position.
+        is_branch: returns whether a node, which may be this one, is cut off or has copies from that time that may be replaced.
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class ReplicaAcks(WriteHistory):
         voters: Callable[[], Sequence[int]],
         is_fenced: Callable[[str], bool],
         has_received: Callable[[str, int, int], bool | None] = lambda *_: False,
+        is_branch: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         super().__init__(anti_entropy.replicator.ring, anti_entropy.replicator.replicas_of, voters)
         self._changes = changes
@@ -53,6 +55,7 @@ class ReplicaAcks(WriteHistory):
         self._progress = self._replicator.progress
         self._is_fenced = is_fenced
         self._has_received = has_received
+        self._is_branch = is_branch
         self._clock = clock
         # By token, oldest first: until when its watches are kept, and those.
         self._captures: OrderedDict[Hashable, tuple[float, dict[int, AckWatch]]] = OrderedDict()
@@ -172,11 +175,17 @@ class ReplicaAcks(WriteHistory):
         return list(watches.values())
 
     def _acknowledged(self, store: Any, watches: Sequence[AckWatch]) -> tuple[frozenset[int], bool]:
-        """Return the members that have all watched writes to a store, and whether no further member can be expected to."""
+        """Return the members that have all watched writes to a store, and whether no further member can be expected to.
+
+        Only members that would take part in this node's failover count. The copies of the others are replaced after it.
+        """
         nodes, is_final = [], True
-        for each in watches:
+        live, is_branch = self._ring.committed.live, self._is_branch
+        for each in () if is_branch(self.own_id) else watches:
             peer = each.peer
-            if peer.link is None or self._anti_entropy.lacks_changes(peer.node_id) or store.name in peer.feed.rejected:
+            if peer.link is None or peer.node_id not in live or is_branch(peer.node_id):
+                continue
+            if self._anti_entropy.lacks_changes(peer.node_id) or store.name in peer.feed.rejected:
                 continue
             if each.is_in_sync():
                 nodes.append(peer.node_id)

@@ -18,6 +18,14 @@ if TYPE_CHECKING:
 _FORGOTTEN: Final = NodeFailure(OTHERS, (), {})
 
 
+def failed_between(old: View, new: View) -> frozenset[int]:
+    """Return the nodes that are no longer in sync in a view, and those that have failed while they served without being in sync."""
+    views, gone = {old, *old.stores.values()}, old.syncing - new.syncing - new.live
+    # With one replica, WAIT confirms nothing.
+    acting = (gone.intersection(view.acting(count)) for view in views for count in range(2, view.table.length + 1)) if gone else ()
+    return (old.live - new.live).union(*acting)
+
+
 class WriteHistory:
     """The part of `hypercache.resp.wait.progress.ReplicationProgress` that nodes and proxies share.
 
@@ -64,7 +72,7 @@ class WriteHistory:
 
     def ring_changed(self, old: View, view: View, now_ms: int) -> None:
         """Record the primaries of the unsharded stores, and whether this node was replaced."""
-        if view.own_id in old.live - view.live:
+        if view.own_id in failed_between(old, view):
             self.member_lost(view.own_id, old, now_ms)
         self._changed_ms = event_ms = self._next_event(now_ms)
         before, self._primaries = self._primaries, {}

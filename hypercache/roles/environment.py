@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from hypercache.replication.sync.recorded_failovers import LocalLog
+from hypercache.replication._legacy.recorded_failovers import LocalLog
 from hypercache.resp.commands.server.save import Persistence
 
 if TYPE_CHECKING:

@@ -93,6 +93,7 @@ class ExpiryEvents:
 def _publish(store: Store, key: bytes, stamp: int) -> None:
     if store._events is not None:
         store._events.happened(store, "x", "expired", key)
-    if store.dirty is not None and store.is_later(key, stamp + 1):
+    # A record with an earlier stamp has come from another node since, because the expired one was a stale write.
+    if store.dirty is not None and store.is_later(key, stamp + 1) and not store.table.stamp_of(key):
         store._tombstones.bury(slot_of(key), key, stamp + 1)
         store.dirty[key] = -(stamp + 1)

@@ -11,7 +11,6 @@ from hypercache.changes import message_builder
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
-from hypercache.cluster.fences.partition_fence import PartitionFence
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.late_requests import LateRequests
@@ -20,6 +19,9 @@ from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
+from hypercache.replication._legacy.partition_fence import PartitionFence
+from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
+from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
@@ -29,9 +31,7 @@ from hypercache.replication.stream.replicator import RingReplicator, _RingMember
 from hypercache.replication.stream.request_writer import RequestWriter
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
-from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.replication.sync.repair import Repair
-from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.replication.write_history import WriteHistory
 from hypercache.resp.commands.cluster import shard_queries

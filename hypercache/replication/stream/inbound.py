@@ -50,7 +50,7 @@ class InboundStream:
         boot: the member's boot number when it sent the last unit.
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
-        screened: whether each unit must be checked (`hypercache.replication.sync.stale_writes`).
+        screened: whether each unit must be checked (`hypercache.replication._legacy.stale_writes`).
         torn: whether this node may have a part of a transaction, because changes have arrived outside a unit since the last one.
     """
 
@@ -173,9 +173,14 @@ class InboundStream:
         self._entries, self._entries_bytes, self._since, self.expected = deque(), 0, self.position, 0
         return backlog
 
-    def has_received(self, position: int) -> bool:
-        """Return whether the changes that a position covers have arrived in a unit."""
-        return 0 < self._first <= position <= self.position or any(position in each for each in self._earlier)
+    def has_received(self, position: int, *, has_failed: bool = False) -> bool:
+        """Return whether the changes that a position covers have arrived in a unit, before the failover if it ``has_failed``."""
+        is_in_latest = 0 < self._first <= position <= self.position and not has_failed
+        return is_in_latest or any(position in each for each in self._earlier)
+
+    def restart_range(self) -> None:
+        """Make `has_received` false for the latest range and the next unit, because they may stand for discarded writes."""
+        self._first = self.expected = 0
 
     def forget_received(self) -> None:
         """Make `has_received` false for all changes so far, because this node is not in sync and may discard them."""

@@ -32,6 +32,7 @@ from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
+from hypercache.replication.write_history import failed_between
 from hypercache.slots import slot_of
 from hypercache.token_bucket import TokenBucket
 from hypercache.waiters import Waiters
@@ -116,7 +117,7 @@ class RingReplicator(Sink):
         lost_at: the same by member.
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
-        withholds: returns whether this node exchanges no data with a member for now (`hypercache.cluster.fences.partition_fence`).
+        withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
     """
 
     def __init__(
@@ -704,7 +705,7 @@ class RingReplicator(Sink):
     def _ring_changed(self, old: View, new: View) -> None:
         """Make the feeds recheck each queued key before sending it, since its slot may have moved."""
         held = set(new.other_nodes())
-        for node_id in held.intersection(old.live - new.live):
+        for node_id in held.intersection(failed_between(old, new)):
             self._note_lost(node_id, old)
         for node_id, peer in list(self._peers.items()):
             if not peer.feed.extended:

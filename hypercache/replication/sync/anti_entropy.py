@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from hypercache.changes.apply import RETRY_LATER
 from hypercache.levels import QUORUM
 from hypercache.limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
+from hypercache.listeners import Listeners
 from hypercache.replication.sync.diff import compare, keys_of, summary, wanted_records
 from hypercache.replication.sync.job import READS_PER_WRITE, SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
@@ -55,6 +56,7 @@ class AntiEntropy:
 
     Args:
         rate: bandwidth limit for both directions together, in bytes per second; 0 for none.
+        has_branch: returns whether this node has written to the slots of other primaries, and has not synced them since.
 
     Attributes:
         pace: the rate limiter.
@@ -64,6 +66,7 @@ class AntiEntropy:
         holds_back: returns whether this node must catch up without a member that is linked.
         records: number of records sent or received by syncs.
         jobs: the running jobs by member.
+        completed: called with each job that has succeeded, before its own callback.
     """
 
     def __init__(
@@ -76,6 +79,7 @@ class AntiEntropy:
         rate: int,
         awaited: Callable[[str], int] = none_awaited,
         holds_back: Callable[[int], bool] = lambda node_id: False,
+        has_branch: Callable[[], bool] = bool,
     ) -> None:
         self.keyspace = keyspace
         self.replicator = replicator
@@ -87,6 +91,8 @@ class AntiEntropy:
         self.holds_back = holds_back
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
+        self.completed: Listeners[[SyncJob]] = Listeners()
+        self._has_branch = has_branch
         self._served: dict[int, int] = {}
         # The jobs that `meet` has started and that are still running, by member.
         self._resyncing = replicator.resyncs
@@ -199,6 +205,11 @@ class AntiEntropy:
             view = replicator.ring.view
             if {node_id, view.own_id}.isdisjoint(view.syncing):
                 self.meet(node_id, known=True)
+
+    def is_behind(self) -> bool:
+        """Return True if this node may have writes that the primaries discard."""
+        committed = self.replicator.ring.committed
+        return committed.own_id not in committed.live or self._has_branch()
 
     def is_syncing(self, node_id: int) -> bool:
         """Return True if a sync with the member is running."""

@@ -55,6 +55,11 @@ class _Inputs(NamedTuple):
             and self.agreed.primaries == other.agreed.primaries
         )
 
+    def ends_outage(self, before: _Inputs) -> bool:
+        """Return True if the node has just learned that it was marked down, or has stopped serving on its own suspicion."""
+        was_marked_down = self.view.own_id in before.agreed.syncing - self.agreed.syncing
+        return was_marked_down or (self.view is self.agreed and before.view is not before.agreed and any(before.view.owned))
+
 
 class CatchUp:
     """Tracks and syncs the slots of this node that are not in sync yet.
@@ -162,7 +167,8 @@ class CatchUp:
         unsynced = frozenset(node for node in others if node in agreed.syncing or link_to(node))
         inputs = _Inputs(view, agreed, syncing, unsynced, self._former_slots(view))
         before, self._inputs = self._inputs, inputs
-        if before is not None and inputs.is_as(before):
+        has_failed_again = syncing and before is not None and inputs.ends_outage(before)
+        if before is not None and inputs.is_as(before) and not has_failed_again:
             self._request_missing()
             return
         length = view.table.length
@@ -176,7 +182,9 @@ class CatchUp:
         self._forget_moved(before, inputs, lost | self._orphans & ~orphans & (self._all_missing() | gained))
         self._orphans = orphans
         in_sync = self._in_sync
-        if syncing and not self._syncing:
+        if has_failed_again:
+            self._in_flight = dict.fromkeys(self._in_flight, 0)
+        if has_failed_again or (syncing and not self._syncing):
             # This node may have missed changes, also to the slots that it has received for a plan.
             in_sync.clear()
             self._reported = False

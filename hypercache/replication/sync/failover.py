@@ -6,7 +6,7 @@ end up with the longest history that any of them has, which includes every write
 
 A replica that has a part of a transaction, or is too far behind for that, reports itself as not in sync if another one is. It is
 then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
-arrive later (`hypercache.replication.sync.stale_writes`).
+arrive later (`hypercache.replication._legacy.stale_writes`).
 
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
 """
@@ -132,7 +132,8 @@ class Failover:
         stream = self._inbound.by_node.get(node_id)
         if node_id in self.pending:
             return None
-        return stream is not None and self._committed.own_id in self._committed.live and stream.has_received(position)
+        is_in_sync = self._committed.own_id in self._committed.live
+        return stream is not None and is_in_sync and stream.has_received(position, has_failed=node_id in self.failed)
 
     def has_restarted(self, node_id: int) -> bool:
         """Return True if a member has restarted since its last unit. Its disk may have changes that it will not send."""
@@ -155,6 +156,7 @@ class Failover:
             failed.awaited &= after.live
             if node_id in after.live or own not in after.live:
                 self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
+                self._inbound.by_node[node_id].restart_range()
             elif failed.outcome is Outcome.BEHIND and not self._may_step_down():
                 self._finish_unknown(failed)
             else:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.replication.sync.stale_writes import versions_of
+from hypercache.replication.sync._screening import versions_of
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     DigestRequest,
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.inbound import InboundStreams
+    from hypercache.replication.sync._screening import Gate
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.replication.sync.failover import Failover
     from hypercache.replication.sync.handover_source import HandoverSource
-    from hypercache.replication.sync.stale_writes import StaleWrites
     from hypercache.wire import Extension, Message
 
 _FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "this node exchanges no data with that one before a failover")
@@ -60,7 +60,7 @@ def sync_handlers(
     source: HandoverSource,
     *,
     failover: Failover,
-    stale_writes: StaleWrites,
+    stale_writes: Gate,
     inbound: InboundStreams,
 ) -> list[SyncHandler]:
     """Return all sync handlers of a node."""

@@ -46,6 +46,7 @@ class SyncJob:
         done: called once, with the job and whether all slots are in sync.
 
     Attributes:
+        stores: the stores to compare.
         slots: the slots to compare, in ascending order.
         pulled: number of slots that differed and are now in sync.
         has_skipped: whether the member has not got the records of some slot, because it did not hold it.
@@ -61,6 +62,7 @@ class SyncJob:
         urgent: bool = False,
     ) -> None:
         self.node_id = node_id
+        self.stores: tuple[str, ...] = ()
         self.slots: tuple[int, ...] = ()
         self.pulled = 0
         self.has_skipped = self.over = False
@@ -73,6 +75,9 @@ class SyncJob:
         # `slots` as a bit set (`hypercache.slots.slots_in`).
         self._slot_bits = 0
         self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
+        # The (store, slot) pairs of which the member has got what it wanted. A node that is behind pulls them once more: the member
+        # may have discarded those versions, and the ones that have expired here were not sent.
+        self._offered: set[tuple[str, int]] = set()
         self._retry_pulls: list[tuple[str, tuple[int, ...]]] = []
         self._retry_chunks: list[tuple[str, tuple[int, ...]]] = []
         self._digests_in_flight = 0
@@ -88,10 +93,10 @@ class SyncJob:
 
     def compare(self, stores: Iterable[str], slots: Iterable[int]) -> None:
         """Compare these slots of these stores, and pull those that differ."""
-        self.slots = tuple(sorted(slots))
+        self.stores, self.slots = tuple(stores), tuple(sorted(slots))
         self._slot_bits = flags_of(self.slots)
         # First query each store's nonempty slots, then compare digests of the slots that both nodes have.
-        self._chunks.extend((name, ()) for name in stores)
+        self._chunks.extend((name, ()) for name in self.stores)
         self._begin()
 
     def pull(self, pairs: Iterable[tuple[str, int]]) -> None:
@@ -174,6 +179,8 @@ class SyncJob:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._anti_entropy.forget(self)
+        if in_sync:
+            self._anti_entropy.completed(self)
         self._done(self, in_sync)
 
     def _request(self, message: Message, sink: Callable[[int, Any], None]) -> None:
@@ -266,7 +273,7 @@ class SyncJob:
         # If the summary did not fit in the request, the member saw none of it, so send everything.
         everything = response.everything or not summary_fits
         self._moved += response.sent
-        if everything or response.wanted:
+        if (everything or response.wanted) and not all((name, slot) in self._offered for slot in slots):
             wanted = None if everything else {each.key_hash for each in response.wanted}
             self._anti_entropy.slices.add(partial(self._send_wanted, name, slots, wanted), urgent=self._urgent)
         else:
@@ -287,10 +294,13 @@ class SyncJob:
         def sent(count: int, complete: bool) -> None:
             anti_entropy.records += count
             self._moved += count
+            if complete and not self.over and anti_entropy.is_behind():
+                self._offered.update((name, slot) for slot in slots)
+                self._pulls.add(name, slots)
             self._slots_done(name, slots, in_sync=complete)
 
         if not keys:
-            self._slots_done(name, slots, in_sync=True)
+            sent(0, True)
         elif not (self._is_repair and send_in_unit(anti_entropy, self.node_id, name, keys, sent)):
             RecordTransfer(anti_entropy, self.node_id, name, keys, sent, urgent=self._urgent)
         return len(keys) // READS_PER_WRITE

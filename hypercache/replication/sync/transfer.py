@@ -11,6 +11,7 @@ from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COU
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync.record_packer import pack
+from hypercache.slots import BRACE
 from hypercache.wire import Status
 from hypercache.wire.messages import ReplicateResponse, SlotRecords
 
@@ -52,6 +53,8 @@ class RecordTransfer:
     Records too large for a batch go through the member's feed individually, as do all records of a store with version vectors. One
     refused message fails the whole transfer. The caller then starts again with whatever is still missing.
 
+    The member accepts all keys with a hash tag before it gets the others, so that it can tell which of those are independent.
+
     Args:
         done: called once, with the number of records that the member accepted and whether that was all of them.
         urgent: whether clients are waiting for the transfer.
@@ -70,7 +73,10 @@ class RecordTransfer:
         self._anti_entropy = anti_entropy
         self._node_id = node_id
         self._store = store
-        self._keys = deque(keys)
+        self._keys: deque[bytes] = deque()
+        self._untagged: deque[bytes] = deque()
+        for key in keys:
+            (self._keys if BRACE in key else self._untagged).append(key)
         self._done = done
         self._urgent = urgent
         self._accepted = 0
@@ -85,6 +91,8 @@ class RecordTransfer:
         """Schedule the next message unless one is in flight. Finishes after the last response."""
         if self._over or self._sent or self._in_feed or self._queued:
             return
+        if not self._keys:
+            self._keys, self._untagged = self._untagged, self._keys
         if self._keys:
             self._queued = True
             self._anti_entropy.slices.add(self._send, urgent=self._urgent)
@@ -130,7 +138,7 @@ class RecordTransfer:
         else:
             if is_full(response):
                 # The member has no memory for the remaining keys either.
-                self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, [*sent, *self._keys])
+                self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, [*sent, *self._keys, *self._untagged])
             self._finish(complete=False)
 
     def _backfill(self, keys: list[bytes]) -> None:
@@ -152,6 +160,7 @@ class RecordTransfer:
         if not self._over:
             self._over = True
             self._keys.clear()
+            self._untagged.clear()
             # These records may be ahead of the live changes. The next unit brings all keys to the same point in time.
             self._anti_entropy.replicator.confirm_in_sync(self._node_id)
             self._done(self._accepted, complete)

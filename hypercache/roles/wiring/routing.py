@@ -181,7 +181,9 @@ class RoutingWiring:
             voters=lambda: self._control.state.voters,
             is_fenced=lambda store: serving.holds(ring.kind_of(store), Request.CONFIRMATION),
             has_received=replication.groups.has_received,
+            is_branch=self._sharding.is_branch,
         )
+        self._sharding.branch_ended.subscribe(lambda node_id: acks.member_lost(node_id, ring.committed, int(self._wall() * 1000)))
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks
 

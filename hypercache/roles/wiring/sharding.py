@@ -9,7 +9,6 @@ from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.fences.gates import gate_slots
-from hypercache.cluster.fences.partition_fence import PartitionFence
 from hypercache.cluster.fences.probes import Probes
 from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster_state.machine import ControlMachine
@@ -18,8 +17,10 @@ from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.levels import ASYNC
 from hypercache.limits import STORES_MAX_COUNT
+from hypercache.listeners import Listeners
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
+from hypercache.replication._legacy.partition_fence import PartitionFence
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum.handlers import quorum_handlers
 from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
@@ -43,8 +44,8 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import ConfirmFailover
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
+    from hypercache.replication._legacy.recorded_failovers import LocalLog
     from hypercache.replication.quorum.contracts import QuorumPersistence
-    from hypercache.replication.sync.recorded_failovers import LocalLog
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier
     from hypercache.store import Keyspace
@@ -76,6 +77,7 @@ class ShardingWiring(DataPlane):
     ) -> None:
         self.links = links or PeerLinks()
         self.control_machine = control_machine or ControlMachine()  # holds the applied cluster state
+        self.branch_ended: Listeners[[int]] = Listeners()  # called with a node whose writes from a partition may be discarded
         self._local_log = log
         self._settings = settings
         self._identity = identity
@@ -193,7 +195,14 @@ class ShardingWiring(DataPlane):
         if self.serving.serves_alone:
             self.ring.suspect(suspects)
         if not suspects and self.serving.is_set(CUT_OFF):
+            if not self.ring.is_in_sync:
+                # No failover follows, although its writes of that time may be discarded.
+                self.branch_ended(self._identity.node_id)
             self.serving.record(Event.RECONNECTED, self._reactor.seconds())
+
+    def is_branch(self, node_id: int) -> bool:
+        """Return whether WAIT must not count the copies of a node, because a majority may replace them."""
+        return node_id == self.ring.own_id and bool(self.ring.suspects) and self.ring.needs_majority
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Pause the quorum stores around a planned change of primaries."""

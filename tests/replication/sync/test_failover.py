@@ -214,7 +214,7 @@ def test_a_sharded_store_still_merges_single_keys_after_a_partition() -> None:
     bank = Bank("on")
     bank.partition([bank.first], [bank.second, bank.third])
     bank.successor()
-    assert bank.ask(bank.first, "SET", "bank", "written in the minority") == b"OK"
+    assert bank.ask(bank.first, "SET", "note", "written in the minority") == b"OK"
     bank.heal()
     bank.settle([100, 100, 100])
     assert bank.counts() == [4, 4, 4]

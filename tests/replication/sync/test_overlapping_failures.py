@@ -8,8 +8,8 @@ import pytest
 
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.cluster_state.failovers import is_undecided
+from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication.sync.failover import Outcome
-from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.slots import SLOTS, slot_of
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 

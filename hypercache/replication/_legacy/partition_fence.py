@@ -1,6 +1,6 @@
 """Keeps the transactions of a node that was cut off from being merged with those of the majority (consistency.md, rule 21).
 
-Such a node serves the slots of the nodes that it suspects. Its writes to keys with a hash tag in those slots are *minority writes*.
+Such a node serves the slots of the nodes that it suspects. Its writes there to keys that are not independent are *minority writes*.
 They are discarded as stale writes, but only by members that know of its failover, and a partition can heal before there is one.
 
 So from its first minority write, a node exchanges no data with a member until a PartitionResponse shows one of these:
@@ -26,11 +26,11 @@ from hypercache.errors import HyperCacheError
 from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.replication.sync._screening import IndependentKeys, merges_all_writes
 from hypercache.replication.sync.handlers import SyncHandler
-from hypercache.replication.sync.stale_writes import merges_all_writes
 from hypercache.serving import Event
 from hypercache.serving.reasons import CUT_OFF
-from hypercache.slots import has_hash_tag, slot_of
+from hypercache.slots import slot_of
 from hypercache.wire.messages import PartitionRequest, PartitionResponse
 
 if TYPE_CHECKING:
@@ -162,7 +162,8 @@ class PartitionFence(Sink):
         """Look for a minority write (`Sink`). The replicator sends these changes only at the end of the iteration."""
         if self._has_writes or store.level != ASYNC or merges_all_writes(store):
             return
-        slots = [slot_of(key) for key in (*whole, *deadlines) if has_hash_tag(key)]
+        independent = IndependentKeys(store)
+        slots = [slot_of(key) for key in (*whole, *deadlines) if key not in independent]
         # A slot becomes this node's own only when the failover of its old primary has ended.
         for view in (self._ring.committed, *self._replication.failover.pending_views().values()):
             primaries = view.of(store.name).primaries_by(self._replicator.replicas_of(store))

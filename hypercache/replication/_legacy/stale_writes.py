@@ -1,41 +1,37 @@
 """Discards the writes of a failed primary that no replica had received (consistency.md, rule 21).
 
-Such a write is recognized by its stamp: the failed node issued it, and it is later than the version here. Merging it would put one
-key of an old transaction next to the keys of newer ones. Instead the slot's primary writes its own version again with a later
-stamp, which replaces the stale write in every memory and on every disk. The other replicas refuse it until then.
+Such a write is later than the version here, and has the failed node's stamp or comes from that node. Merging it would put one key
+of an old transaction next to the keys of newer ones. Instead the slot's primary writes its own version again with a later stamp.
+The other replicas refuse it until then.
 
 A node knows of a failover because it took part in it, or from the cluster state (`hypercache.cluster_state.failovers`). That
 also names the members that may still have stale writes after the failed node has caught up.
 
-Writes are still merged if they cannot tear a transaction or the store asks for it: with a conflict resolver, with a storage tier,
-and, under ``on_partition = "serve"``, keys without a hash tag that a store has accepted during a partition, unless it is exclusive.
+Writes are still merged if they cannot tear a transaction or the store asks for it: with a conflict resolver, at a standby, and for
+the independent keys of a store that is not exclusive, if it has accepted them during a partition or has a storage tier.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.stamps import origin_of
-from hypercache.errors import MalformedMessageError
+from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, versions_by_store
 from hypercache.replication.sync.failover import Outcome
-from hypercache.slots import has_hash_tag, slot_of
-from hypercache.wire import Operation
-from hypercache.wire.messages import SlotRecords
+from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from hypercache.changes.units import Part
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
     from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.replication.sync.failover import FailedNode, Failover
-    from hypercache.replication.sync.recorded_failovers import RecordedFailovers
     from hypercache.store import Keyspace, Store
     from hypercache.wire.messages import ReplicateData
 
-_RECORDS: Final = int(Operation.RECORDS)
 _PAIR: Final = 2
 
 
@@ -115,19 +111,15 @@ class StaleWrites:
         has_failed = self._screen(link.node_id)
         if self.is_unannounced(link):
             return False
-        accepted = [self.accepts_single(link, message, extension.stamp) for message, extension in parts] if has_failed else ()
-        return all(accepted)
+        return not has_failed or self._accepts_all(link, ((message, extension.stamp) for message, extension in parts))
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
         """Like `accepts`, for a ReplicateData with a stamp. A flush, which has no key, cannot be undone and is accepted."""
-        if message.operation != _RECORDS:
-            is_flush = message.operation == Operation.APPLY and not message.key
-            return is_flush or self.accepts(link, message.store, [(message.key, stamp)])
-        try:
-            return self.accepts(link, message.store, _versions_in(message.value))
-        except MalformedMessageError:
-            # The applier refuses it.
-            return True
+        return self._accepts_all(link, [(message, stamp)])
+
+    def _accepts_all(self, link: PeerLink, changes: Iterable[tuple[ReplicateData, int]]) -> bool:
+        accepted = [self.accepts(link, name, versions) for name, versions in versions_by_store(changes).items() if versions]
+        return all(accepted)
 
     def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
         """Supersede the stale writes among some (key, stamp) pairs. Returns False if any remain, so that none may be applied."""
@@ -141,27 +133,27 @@ class StaleWrites:
         origins = recorded.keys() | self._failover.failed.keys()
         if not origins:
             return True
-        accepted = True
-        may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
-        primaries = [view.of(name).primaries_by(count) for view in (ring.view, ring.committed)]
-        for key, stamp in versions:
-            origin = origin_of(stamp)
-            if origin not in origins or not store.is_later(key, stamp):
-                continue
+        later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
+        independent, stale, is_decided = IndependentKeys(store, later), {}, True
+        for key, stamp in later.items():
+            # The stamp of an expiry, or of a record from a source cluster, does not have the id of the node that made the change.
+            origin = origin_of(stamp) if origin_of(stamp) in origins else link.node_id
             outcome = self._outcome_in(store, slot_of(key), origin, recorded.get(origin, Outcome.UNKNOWN))
             if outcome is Outcome.UNKNOWN:
                 continue
             if outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
-                accepted = False
-            elif not self._is_stale(origin, link, store, key):
-                continue
-            elif may_supersede and all(each[slot_of(key)] == ring.view.own_id for each in primaries):
-                store.supersede(key, stamp)
-                self.discarded += 1
-                self._replicator.poke()
-            else:
-                accepted = False
-        return accepted
+                is_decided = False
+            elif self._is_stale(origin, link, store, key, independent):
+                stale[key] = stamp
+
+        def is_primary(key: bytes) -> bool:
+            primaries = {view.of(name).primaries_by(count)[slot_of(key)] for view in (ring.view, ring.committed)}
+            return primaries == {ring.view.own_id}
+
+        may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
+        superseded = discard(self._replicator, store, stale, is_primary) if may_supersede else 0
+        self.discarded += superseded
+        return is_decided and superseded == len(stale)
 
     def _outcome_in(self, store: Store, slot: int, origin: int, recorded: Outcome) -> Outcome:
         """Return the outcome of a node's failover in a slot. A node that was no replica of it must rely on the ``recorded`` one."""
@@ -178,13 +170,16 @@ class StaleWrites:
         committed = self._replicator.ring.committed.of(store.name)
         return committed.primaries_by(self._replicator.replicas_of(store))[slot] in committed.live
 
-    def _is_stale(self, origin: int, link: PeerLink, store: Store, key: bytes) -> bool:
+    def _is_stale(self, origin: int, link: PeerLink, store: Store, key: bytes, independent: IndependentKeys) -> bool:
         """Return True if a later version of a key from a failed node must be discarded rather than merged."""
         count, slot = self._replicator.replicas_of(store), slot_of(key)
         committed = self._replicator.ring.committed.of(store.name)
         if merges_all_writes(store) or not self._has_replica_in_sync(store, slot):
             return False
-        is_atomic = not self.merges_partitions or committed.exclusive or has_hash_tag(key)
+        is_independent = not committed.exclusive and key in independent
+        if is_independent and store.backing is not None:
+            return False
+        is_atomic = not (self.merges_partitions and is_independent)
         failed, record = self._failover.failed.get(origin), self._recorded.records.get(origin)
         if failed is not None and self._was_replica(failed, store, slot):
             view, boot = failed.view.of(store.name), failed.boot
@@ -209,18 +204,3 @@ class StaleWrites:
         failure = self._failover.failed.get(node_id) or self._recorded.records.get(node_id)
         link = self._replicator.link_to(node_id)
         return failure is not None and failure.boot == (self._failover.boot_of(node_id) if link is None else link.boot)
-
-
-def merges_all_writes(store: Store) -> bool:
-    """Return True if a store has a conflict resolver or a storage tier, so that none of its writes is stale."""
-    return store.conflict_resolver is not None or store.backing is not None
-
-
-def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:
-    """Return the (key, stamp) pairs of a batch, lazily."""
-    return ((each.key, stamp_in(each)) for each in message.records)
-
-
-def _versions_in(batch: bytes) -> Iterable[tuple[bytes, int]]:
-    """Like `versions_of`, for an encoded batch. It is decoded only if the result is used."""
-    yield from versions_of(SlotRecords.decode_payload(batch))

@@ -1,0 +1,117 @@
+"""What every check of a member's changes needs: their versions, which keys are independent, and a way to discard a write."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+from hypercache.changes.record_codec import stamp_in
+from hypercache.errors import MalformedMessageError
+from hypercache.slots import hash_tag_of, slot_of
+from hypercache.wire import Operation
+from hypercache.wire.messages import SlotRecords
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from hypercache.changes.units import Part
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.store import Store
+    from hypercache.wire.messages import ReplicateData
+
+_RECORDS: Final = int(Operation.RECORDS)
+
+
+class Gate(Protocol):
+    """Decides which changes of a member are applied here (consistency.md, rule 21)."""
+
+    def is_unannounced(self, link: PeerLink) -> bool:
+        """Return True if this node cannot judge a member's writes yet, and so exchanges no data with it."""
+
+    def on_pull(self, link: PeerLink, version: int | None) -> None:
+        """Note a member's SlotPull, which carries its ring version."""
+
+    def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
+        """Return False if a unit must be refused."""
+
+    def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
+        """Return False if a change outside a unit must be refused."""
+
+    def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
+        """Return False if the records of a comparison, given as (key, stamp) pairs, must be refused."""
+
+
+def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:
+    """Return the (key, stamp) pairs of a batch, lazily."""
+    return ((each.key, stamp_in(each)) for each in message.records)
+
+
+def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, list[tuple[bytes, int]]]:
+    """Return the (key, stamp) pairs of stamped messages. A flush has no key, and is never undone."""
+    found: dict[str, list[tuple[bytes, int]]] = {}
+    for message, stamp in changes:
+        if message.operation != _RECORDS:
+            is_flush = message.operation == Operation.APPLY and not message.key
+            versions = [] if is_flush else [(message.key, stamp)]
+        else:
+            try:
+                versions = list(versions_of(SlotRecords.decode_payload(message.value)))
+            except MalformedMessageError:
+                # The applier refuses it.
+                continue
+        found.setdefault(message.store, []).extend(versions)
+    return found
+
+
+def merges_all_writes(store: Store) -> bool:
+    """Return True if no write to a store is stale: it has a conflict resolver, or is read-only because a source fills it."""
+    return store.conflict_resolver is not None or bool(store.write_refusal)
+
+
+class IndependentKeys:
+    """Tests whether a key of a sharded store can have shared a transaction with another.
+
+    A key is *independent* if it has no hash tag, and its name is the tag of no key or tombstone in the store, and of none of
+    ``others``. A sender passes on the keys with a tag first or in the same unit, so that the receiver knows them all.
+    """
+
+    def __init__(self, store: Store, others: Iterable[bytes] = ()) -> None:
+        self._store = store
+        self._tags = set(map(hash_tag_of, others))
+        self._listed: set[int] = set()  # the slots whose tags are in `_tags`
+
+    def __contains__(self, key: bytes) -> bool:
+        """Return True if a key is independent."""
+        if hash_tag_of(key):
+            return False
+        slot = slot_of(key)
+        if slot not in self._listed:
+            self._listed.add(slot)
+            self._tags.update(map(hash_tag_of, self._store.slot_keys(slot)))
+        return not key or key not in self._tags
+
+
+def discard(replicator: RingReplicator, store: Store, stale: Mapping[bytes, int], is_primary: Callable[[bytes], bool]) -> int:
+    """Write this node's versions of some keys again, with stamps later than their ``stale`` ones. Return how many were written.
+
+    The new versions replace the stale ones in every memory and on every disk. Keys that only the storage tier may have are loaded
+    first, and written afterwards if ``is_primary`` still holds for them.
+    """
+
+    def supersede(keys: Iterable[bytes]) -> int:
+        due = [key for key in keys if is_primary(key) and store.is_later(key, stale[key])]
+        for key in due:
+            store.supersede(key, stale[key])
+        if due:
+            replicator.poke()
+        return len(due)
+
+    def on_loaded(is_loaded: bool) -> None:
+        if is_loaded:
+            supersede(unloaded)
+
+    unloaded = [key for key in stale if is_primary(key) and store.record(key) is None] if store.backing is not None else []
+    if store.backing is not None and unloaded:
+        store.backing.load(unloaded, on_loaded)
+    waiting = set(unloaded)
+    return supersede(key for key in stale if key not in waiting)
