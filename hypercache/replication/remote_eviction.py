@@ -34,10 +34,12 @@ class RemoteEviction:
     Attributes:
         evicted: number of keys evicted.
         refusals: number of times that a member was out of memory.
+        unrelieved: by member, how often no key could be evicted for it.
     """
 
     def __init__(self, keyspace: Keyspace, ring: Ring, replicas_of: Callable[[Store], int]) -> None:
         self.evicted = self.refusals = 0
+        self.unrelieved: dict[int, int] = {}
         self._keyspace = keyspace
         self._ring = ring
         self._replicas_of = replicas_of
@@ -74,6 +76,8 @@ class RemoteEviction:
                 del self._due[node_id, name]
                 if evicted:
                     relieved.add(node_id)
+                else:
+                    self.unrelieved[node_id] = self.unrelieved.get(node_id, 0) + 1
             else:
                 self._due[node_id, name] = left
             if node_id not in self._reported:

@@ -41,6 +41,7 @@ from hypercache.roles.wiring.stats import NodeStats, ProcessStats
 from hypercache.roles.wiring.storage_tier import StorageTier
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import OriginSource
+from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate
 from hypercache.store import Keyspace, Store
 from hypercache.store_plugins.host import StorePlugins
 from hypercache.store_plugins.throttle import WriteThrottle
@@ -117,7 +118,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     control.is_indexing = server.store_plugins.is_indexing
     maintenance.tick.subscribe(cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain)
     has_log_requests = cluster.consensus.gateway.is_busy
-    drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds)
+    drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
     services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance), drain)
     return NodeParts(data, cluster, server, maintenance, drain, services, remote.port)
 
@@ -294,6 +295,11 @@ def _build_store_plugins(env: NodeEnvironment, keyspace: Keyspace, server: Serve
 def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerContext) -> StorageTier | None:
     if env.settings.persistence.mode != "storage":
         return None
+
+    def has_caught_up() -> bool:
+        groups = sharding.replication.groups
+        return sharding.ring.boot_of(env.identity.node_id) == env.identity.boot and groups.is_in_sync and not groups.behind
+
     tier = StorageTier(
         env.settings,
         sharding.keyspace,
@@ -303,6 +309,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         reactor=env.reactor,
         file=env.queue_file(),
         make_journal=env.queue_journal,
+        gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication.anti_entropy, has_caught_up),
     )
     server.stats.sections["storage"] = tier.stats
     sharding.attach_tier(tier)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from hypercache.replication.outbound.feeds import OutboundFeeds
     from hypercache.roles.environment import Environment, StorePersistence
     from hypercache.roles.wiring.sharding import ShardingWiring
+    from hypercache.roles.wiring.storage_tier import StorageTier
 
 
 class Drain(Service):
@@ -42,7 +43,9 @@ class Drain(Service):
         persistence: StorePersistence,
         has_log_requests: Callable[[], bool] = bool,  # whether commands on raft stores are in progress
         feeds: OutboundFeeds | None = None,
+        tier: StorageTier | None = None,
     ) -> None:
+        self._tier = tier
         self._feeds = feeds
         self._has_log_requests = has_log_requests
         self.closing: Listeners[[]] = Listeners()  # notified before the client ports close
@@ -100,6 +103,8 @@ class Drain(Service):
             await deliver_bulk(replicator, deadline, self._clock)
         await replicator.flush().addTimeout(DRAIN_SECONDS, self._clock).addErrback(log_shutdown_timeout)
         await self._deliver_feeds()
+        if self._tier is not None and not scheduler.abandoned:
+            await self._tier.deliver()
 
     async def _deliver_feeds(self) -> None:
         if self._feeds is not None:

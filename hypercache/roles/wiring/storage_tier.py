@@ -5,7 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS
+from twisted.internet.task import deferLater
+
+from hypercache.limits import (
+    DRAIN_POLL_SECONDS,
+    DRAIN_SECONDS,
+    DRAIN_STALL_SECONDS,
+    STORAGE_MEMBERS_SECONDS,
+    STORAGE_SLOW_REQUEST_SECONDS,
+)
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
@@ -25,6 +33,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate
     from hypercache.store import Keyspace, Store
 
 QUEUE_DIRECTORY: Final = "queue"
@@ -45,14 +54,16 @@ class StorageTier:
         reactor: IReactor,
         file: QueueFile | None = None,
         make_journal: Callable[[], QueueJournal] | None = None,
+        gate: ReplicaGate | None = None,
     ) -> None:
         self._keyspace = keyspace
         self._state = state
         self._link_to = link_to
+        self._reactor = reactor
         file = file or QueueFile(Path(settings.node.data_dir) / QUEUE_DIRECTORY)
         # Changes that the storage tier has not acknowledged yet.
         self.queue = WriteBehind(
-            file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor, make_journal=make_journal
+            file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor, make_journal=make_journal, gate=gate
         )
         timeout = settings.storage.timeout
         client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_SLOW_REQUEST_SECONDS))
@@ -102,6 +113,21 @@ class StorageTier:
         self._watch_task.stop()
         return self.queue.stop()
 
+    async def deliver(self) -> None:
+        """Wait until the tier has the queued changes, as long as it makes progress and for at most `DRAIN_SECONDS`."""
+        queue, clock = self.queue, self._reactor
+        queue.catch_up()
+        began = progress_at = clock.seconds()
+        fewest = queue.moving
+        while queue.moving and self._links() and not queue.is_paused:
+            now = clock.seconds()
+            if queue.moving < fewest:
+                fewest, progress_at = queue.moving, now
+            if now >= min(began + DRAIN_SECONDS, progress_at + DRAIN_STALL_SECONDS):
+                return
+            queue.flush_large_values()
+            await deferLater(clock, DRAIN_POLL_SECONDS)
+
     def owned_changed(self) -> None:
         """Handle a change in the slots that this node serves."""
         if self._started:
@@ -119,6 +145,7 @@ class StorageTier:
             "storage_nodes_linked": len(self._links()),
             "storage_nodes_failing": sum(bool(sender.failures) for sender in senders),
             "storage_queue_keys": len(self.queue.pending),
+            "storage_keys_held": self.queue.held,
             "storage_keys_refused": len(self.queue.rejected),
             "storage_keys_fetched": self.read_through.fetched,
             "storage_keys_found": self.read_through.found,
@@ -142,7 +169,7 @@ class StorageTier:
         wanted = self._members()
         if wanted.keys() != self.queue.senders.keys():
             self.queue.members(wanted)
-        self.queue.go()
+        self.queue.maintain()
         self.owned_changed()
         self.backfill.maintain()
 

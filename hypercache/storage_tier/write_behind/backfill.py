@@ -126,7 +126,10 @@ class Backfill:
 
     def back(self, store: Store) -> None:
         """Attach a `StoreBacking` to a store."""
-        if store.name not in self.progress.backings:
+        known = self.progress.backings.get(store.name)
+        if known is None or known.store is not store:
+            # A store that was dropped may have had this name.
+            self.progress.owned.pop(store.name, None)
             self.progress.backings[store.name] = StoreBacking(self._queue, store, self._read_through)
         backing: Any = self.progress.backings[store.name]
         store.backing = backing
@@ -217,7 +220,7 @@ class Backfill:
             node.filled = bytearray(map(int, f"{filled:0{SLOTS}b}"[::-1]))
             node.lacking = {slot for slot in self._served if not node.filled[slot]}
             node.link, node.known, node.queried_at = link, True, self._clock.seconds()
-        while not self._stopped and link.usable:
+        while not self._stopped and link.usable and not self._queue.is_paused:
             # A slot cannot be completed while another storage node is unreachable: it may have the only copy of a record.
             can_complete = all(self._is_reachable(other) for other in self.progress.nodes)
             due = node.todo | node.lacking if can_complete else node.todo
@@ -271,6 +274,9 @@ class Backfill:
             for key in later(ours, theirs):
                 self._add(records[key])
             newer = later({key: theirs[key] for key in ours}, ours)
+            if self._queue.is_paused:
+                # The later versions may be a successor's, and the local ones may be discarded.
+                raise RequestError("this node may have been replaced")
             if newer:
                 await self._read_through.fetch(store, newer)
             await self._pause()

@@ -29,6 +29,11 @@ class StoreBacking:
         self.settled = bytearray(SLOTS)
 
     @property
+    def store(self) -> Store:
+        """The store."""
+        return self._store
+
+    @property
     def solo(self) -> bool:
         """Whether this node has the only copy of its data."""
         return self._queue.solo

@@ -26,6 +26,9 @@ class QueueIndex:
         # The pending changes that are being sent, in order. Excludes rejected changes, held-back records and deltas.
         self.names: OrderedDict[int, Name] = OrderedDict()
         self.dropped: list[int] = []  # numbers to delete from disk in the next commit
+        # The stamps, by number, of the pending changes that the senders pass over until this node is in sync.
+        self.parked: dict[int, int] = {}
+        self.discarded: set[int] = set()  # numbers that must not be sent, and are still on disk
         self._rejected = aside
         # By key, the numbers of the earlier entries that its latest delta builds on.
         self._bases: dict[Name, list[int]] = {}
@@ -94,6 +97,18 @@ class QueueIndex:
         if self.names.pop(queued.number, None) is not None:
             self._rejected.add(queued.number, queued.record.stamp)
 
+    def park(self, queued: QueuedChange) -> None:
+        """Move a change to `parked`, unless a later change has replaced it."""
+        if self.names.pop(queued.number, None) is not None:
+            self.parked[queued.number] = queued.record.stamp
+
+    def discard(self, name: Name) -> None:
+        """Remove all entries of a key."""
+        numbers = [*self._bases.pop(name, ()), self.pending.pop(name)]
+        self._keep(numbers[-1])
+        self.dropped += numbers
+        self.discarded.update(numbers)
+
     def acknowledged(self, acked: int) -> list[Name]:
         """Release the changes up to number ``acked``, which all storage nodes have, and return their names."""
         numbers = []
@@ -112,11 +127,12 @@ class QueueIndex:
 
     def oldest_stamp(self) -> int:
         """Return a lower limit for the stamps of queued changes, not counting those that are held back."""
-        return min([self._rejected.oldest_stamp(), *(stamp for _, stamp in self._commits)])
+        return min([self._rejected.oldest_stamp(), *self.parked.values(), *(stamp for _, stamp in self._commits)])
 
     def _keep(self, number: int) -> None:
         self.names.pop(number, None)
         self._rejected.drop(number)
+        self.parked.pop(number, None)
 
     def _record_commit(self, earliest: int) -> None:
         """Record the earliest stamp of the commit that ends at the current number."""

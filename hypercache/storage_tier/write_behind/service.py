@@ -9,6 +9,8 @@ For a large value with small changes, the queue holds the value plus deltas, and
 
 Storage nodes get only whole transactions: a commit has whole ones, and a sender's unit ends with a commit. If a commit holds back a
 large value and has other keys too, no unit may end until the full value is queued.
+
+They also get no change that a failover can discard (`hypercache.storage_tier.write_behind._release`).
 """
 
 from __future__ import annotations
@@ -27,6 +29,9 @@ from hypercache.limits import STORAGE_BATCH_MAX_BYTES, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier.records import StoredRecord
+from hypercache.storage_tier.write_behind._merged import MergedRecords
+from hypercache.storage_tier.write_behind._release import Release
+from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
 from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
 from hypercache.storage_tier.write_behind.deltas import LargeValues
@@ -67,7 +72,7 @@ class QueueJournal(Protocol):
 
 
 class WriteBehind(Sink):
-    """Queues the changes of this node's stores until the storage tier has them."""
+    """Queues the changes of this node's stores until the storage tier has them. Without a ``gate``, it waits for no replica."""
 
     def __init__(
         self,
@@ -80,6 +85,7 @@ class WriteBehind(Sink):
         clock: IReactor,
         is_backed: Callable[[Store], bool] = lambda store: True,
         make_journal: Callable[[], QueueJournal] | None = None,
+        gate: ReplicaGate | None = None,
     ) -> None:
         self._file = file
         self._keyspace = keyspace
@@ -118,6 +124,10 @@ class WriteBehind(Sink):
         self._commit_waiters: list[Done] = []
         self._committing = False
         self._running_commit_waiters: list[Done] = []
+        self._gate = gate
+        self._release = None if gate is None else Release(gate, self._index, keyspace, self._in_transit)
+        self._merged = MergedRecords(changes, self)
+        self._is_unparking = False
 
     # Start and stop
 
@@ -143,6 +153,11 @@ class WriteBehind(Sink):
         self._end_unit(self._large_values.lagging)
         self._thread = self._make_journal()
         self._changes.add(self, received=False)
+        if self._gate is not None and self._release is not None:
+            self._release.add(queue)
+            self._gate.returned.subscribe(self._discard_stale)
+            # A command or an entry of the Raft log may be in progress.
+            self._gate.changed.subscribe(lambda: self._clock.callLater(0, self._follow_gate))
 
     def stop(self) -> Deferred[None]:
         """Commit the buffered changes and close the queue. Its contents are sent after the next start."""
@@ -192,6 +207,14 @@ class WriteBehind(Sink):
         for sender in self.senders.values():
             sender.go()
 
+    def maintain(self) -> None:
+        """Release changes, and resume sending to the reachable storage nodes. Call this periodically."""
+        if self._gate is not None:
+            self._gate.maintain()
+        self._follow_gate()
+        if self._release is not None:
+            self._release.advance()
+
     # Queries
 
     def is_pending(self, store: str, key: bytes) -> bool:
@@ -215,13 +238,23 @@ class WriteBehind(Sink):
 
     @property
     def moving(self) -> int:
-        """The number of pending changes, not counting rejected ones."""
-        return self.length - len(self.rejected)
+        """The number of pending changes, not counting rejected and parked ones."""
+        return self.length - len(self.rejected) - len(self._index.parked)
+
+    @property
+    def held(self) -> int:
+        """The number of pending changes that are not released yet."""
+        return 0 if self._release is None else len(self._release.held)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether no change is released now, because other nodes may have taken over this node's slots."""
+        return self._gate is not None and self._gate.standing is Standing.UNCERTAIN
 
     @property
     def full(self) -> bool:
-        """Whether the queue is at its limit, so that writes must wait."""
-        return self.length >= self._settings.queue
+        """Whether the queue is at its limit, so that writes must wait. Parked changes must not block the other slots."""
+        return self.length - len(self._index.parked) >= self._settings.queue
 
     def trouble(self) -> str:
         """Return a message for operators on why the storage tier is not accepting all changes."""
@@ -230,6 +263,10 @@ class WriteBehind(Sink):
         troubles = [trouble for sender in self.senders.values() if (trouble := sender.trouble)]
         if self.rejected:
             troubles.append(f"{len(self.rejected)} records were rejected; see its log")
+        if self.is_paused:
+            troubles.append("this node holds its changes back until it is in sync with a majority of the nodes")
+        elif self.held and not troubles:
+            troubles.append("it does not answer, or a replica has not acknowledged the changes")
         return "; ".join(troubles) or "it does not answer"
 
     def oldest_stamp(self) -> int:
@@ -368,6 +405,8 @@ class WriteBehind(Sink):
         buffered, self._buffered = self._buffered, {}
         deltas, self._deltas = self._deltas, {}
         added = index.add((*buffered.values(), *deltas.values()))
+        if self._release is not None:
+            self._release.add(added)
         self._end_unit([queued.name for queued in added if queued.kind > Kind.FLOOR] if len(added) > 1 else ())
         dropped, index.dropped = index.dropped, []
         self._committing, self._running_commit_waiters, self._commit_waiters = True, self._commit_waiters, []
@@ -411,14 +450,52 @@ class WriteBehind(Sink):
             return
         self._outage.worked()
         self._written = number
+        if self._index.discarded:
+            self._index.discarded.difference_update(dropped)
         for done in waiters:
             done(None)
         self.go()
         self._commit()
 
     def _read(self, after: int) -> Deferred[tuple[list[QueuedChange], int]] | None:
-        ends = self._index.unit_ends(after, self._settings.batch, self._written)
-        return self._run(partial(self._file.read_units, after, ends, STORAGE_BATCH_MAX_BYTES)) if ends else None
+        release = self._release
+        ends = self._index.unit_ends(
+            after, self._settings.batch, self._written if release is None else release.readable(self._written)
+        )
+        if not ends:
+            return None
+        reading = self._run(partial(self._file.read_units, after, ends, STORAGE_BATCH_MAX_BYTES))
+        return reading if release is None else release.screen(reading, after)
+
+    def _follow_gate(self) -> None:
+        """Send what the node's standing allows now."""
+        gate = self._gate
+        if gate is not None and self._thread is not None:
+            self._merged.watch(is_wanted=gate.has_returning_members)
+            if self._index.parked and not self._is_unparking and gate.standing in (Standing.IN_SYNC, Standing.ALONE):
+                self._is_unparking = True
+                self._run(partial(self._file.find, list(self._index.parked))).addBoth(self._unpark)
+        self.go()
+
+    def _unpark(self, found: list[QueuedChange] | Failure) -> None:
+        """Queue the parked changes again. After a disk error, the next `maintain` retries."""
+        self._is_unparking = False
+        for queued in () if isinstance(found, Failure) else found:
+            if queued.number in self._index.parked:
+                self._buffered.setdefault(queued.name, queued)
+        self._commit()
+
+    def _discard_stale(self, has_served: Callable[[Store, bytes], bool]) -> None:
+        """Remove the changes that were discarded or overwritten while this node was not in sync."""
+        assert self._release is not None
+        self._changes.drain()
+        for name in self._release.find_stale(has_served):
+            # A buffered change is the later version, and may build on the entry.
+            if name not in self._buffered and name not in self._deltas:
+                del self._release.held[name]
+                self._index.discard(name)
+                self._large_values.forget(name)
+        self._changes.schedule_dispatch()
 
     def _on_acknowledged(self) -> None:
         """Release the changes that all storage nodes have. The next commit deletes them from disk."""
@@ -428,6 +505,8 @@ class WriteBehind(Sink):
         for name in self._index.acknowledged(min(sender.position for sender in self.senders.values())):
             self._in_transit.discard(name)
             self._large_values.acknowledged(name)
+            if self._release is not None:
+                self._release.held.pop(name, None)
         if self._index.dropped:
             self._commit()
         if len(self.room):

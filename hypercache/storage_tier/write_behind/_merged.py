@@ -1,0 +1,43 @@
+"""Queues the records that a primary merges from a returning node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.changes.dispatcher import Sink
+from hypercache.changes.outbox import COPIED
+from hypercache.levels import QUORUM
+from hypercache.slots import slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from hypercache.changes.dispatcher import Changes
+    from hypercache.store import Store
+
+
+class MergedRecords(Sink):
+    """Passes the received changes of this node's own slots to the queue.
+
+    Their sender holds them back until it is in sync, or has them only as a replica. They must not be evicted before the tier has
+    them. Journaling received changes has a cost, so it is on only while a member is not in sync.
+    """
+
+    def __init__(self, changes: Changes, queue: Sink) -> None:
+        self._changes = changes
+        self._queue = queue
+        self._is_watching = False
+
+    def watch(self, *, is_wanted: bool) -> None:
+        """Start or stop following the received changes."""
+        if is_wanted != self._is_watching:
+            self._is_watching = is_wanted
+            (self._changes.add if is_wanted else self._changes.remove)(self)
+
+    def received(self, store: Store, keys: Collection[bytes]) -> None:
+        """Queue the current state of the keys that this node serves (`Sink`)."""
+        if store.level != QUORUM:
+            owned, dirty = store.owned, store.dirty or ()
+            # A key that is still in the journal belongs to a suspended script.
+            own = (key for key in keys if (owned is None or owned[slot_of(key)]) and key not in dirty)
+            self._queue.changed(store, {key: COPIED for key in own if store.record(key) is not None or store.tombstone(key)}, {})

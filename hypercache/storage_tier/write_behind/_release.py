@@ -1,0 +1,135 @@
+"""Holds queued changes back until no failover can discard them (docs/internals/write-behind.md, "Release")."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from functools import partial
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, succeed
+
+from hypercache.levels import QUORUM
+from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
+from hypercache.store.replica import is_same_write
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable
+
+    from hypercache.storage_tier.write_behind.queue import QueuedChange
+    from hypercache.storage_tier.write_behind.queue_index import QueueIndex
+    from hypercache.store import Keyspace, Store
+
+    Name = tuple[str, bytes, bool]
+    Unit = tuple[list[QueuedChange], int]
+
+
+class Release:
+    """Tracks which changes are released, and screens the units of the senders.
+
+    A sender reads its unit first and then waits. If it waited first, a key that is written all the time would leave the queue
+    before each release, and no unit could end.
+
+    ``copied`` has the keys whose queued record comes from another storage node.
+    """
+
+    def __init__(self, gate: ReplicaGate, index: QueueIndex, keyspace: Keyspace, copied: Container[Name]) -> None:
+        self.released = 0  # the changes up to this number may be sent whatever happens to this node
+        # The number, stamp and deadline of each key's latest change after that, in order.
+        self.held: OrderedDict[Name, tuple[int, int, int]] = OrderedDict()
+        self._gate = gate
+        self._index = index
+        self._keyspace = keyspace
+        self._copied = copied
+        self._returns = 0  # how often this node has got in sync again
+        self._is_advancing = False
+
+    def add(self, changes: Iterable[QueuedChange]) -> None:
+        """Hold changes that have just got their numbers."""
+        held = self.held
+        for each in changes:
+            name, record = each.name, each.record
+            held[name] = each.number, record.stamp, record.deadline
+            held.move_to_end(name)
+
+    def readable(self, written: int) -> int:
+        """Return up to which number a sender may read now."""
+        standing = self._gate.standing
+        if self._index.discarded or (self._index.parked and standing is not Standing.CATCHING_UP):
+            return 0
+        return min(written, self.released) if standing is Standing.UNCERTAIN else written
+
+    def screen(self, reading: Deferred[Unit], after: int) -> Deferred[Unit]:
+        """Wait until the unit after a number is released. The result has the changes to send, and may end at ``after``."""
+        return reading.addCallback(self._on_read, after, self._returns)
+
+    def advance(self) -> None:
+        """Release what the replicas have, even if no storage node is reachable. Call it periodically."""
+        if self.held and not self._is_advancing and self._gate.standing is Standing.IN_SYNC:
+            self._is_advancing = True
+            self._release_all().addCallback(self._on_advanced)
+
+    def find_stale(self, has_served: Callable[[Store, bytes], bool]) -> list[Name]:
+        """Return the held changes that the cluster has not kept. Call it when this node is in sync again."""
+        self._returns += 1
+        stale = []
+        for name, (_, stamp, deadline) in self.held.items():
+            store, key = self._discardable_in(name), name[1]
+            if store is None or key in (store.dirty or ()):
+                continue
+            record = store.record(key)
+            current = store.tombstone(key) if record is None else record.stamp
+            if is_same_write(stamp, current):
+                continue
+            # Catching up does not offer an expired record to the primary. At the tier it would delete the primary's version.
+            if current > stamp or (0 < deadline <= store.now_ms and not has_served(store, key)):
+                stale.append(name)
+        return stale
+
+    def _on_advanced(self, _: bool) -> None:
+        self._is_advancing = False
+
+    def _on_read(self, unit: Unit, after: int, returns: int) -> Unit | Deferred[Unit]:
+        changes, last = unit
+        standing, nothing = self._gate.standing, (list["QueuedChange"](), after)
+        if last <= self.released:
+            return unit
+        if returns != self._returns or standing is Standing.UNCERTAIN or not self.readable(last):
+            return nothing
+        if standing is Standing.CATCHING_UP:
+            return [each for each in changes if not self._park(each)], last
+        if standing is Standing.ALONE:
+            self._release(self._index.number)
+        if not any(each.number > self.released and self._discardable_in(each.name) is not None for each in changes):
+            return unit
+        return self._release_all().addCallback(lambda is_released: unit if is_released else nothing)
+
+    def _release_all(self) -> Deferred[bool]:
+        if self._index.parked:
+            return succeed(False)
+        done: Deferred[bool] = Deferred()
+        self._gate.when_replicated(partial(self._on_replicated, done, self._index.number, self._returns))
+        return done
+
+    def _on_replicated(self, done: Deferred[bool], number: int, returns: int, is_replicated: bool) -> None:
+        is_released = is_replicated and returns == self._returns
+        if is_released:
+            self._release(number)
+        done.callback(is_released)
+
+    def _release(self, number: int) -> None:
+        self.released, held = max(self.released, number), self.held
+        while held and next(iter(held.values()))[0] <= number:
+            held.popitem(last=False)
+
+    def _park(self, queued: QueuedChange) -> bool:
+        """Return whether a change must wait until this node is in sync. If so, set it aside, so that the others can pass it."""
+        store = self._discardable_in(queued.name) if queued.number > self.released else None
+        if store is None or (queued.number not in self._index.parked and self._gate.serves(store, queued.record.key)):
+            return False
+        self._index.park(queued)
+        return True
+
+    def _discardable_in(self, name: Name) -> Store | None:
+        """Return the store of a change, or None if a failover would not discard it. A flush is never undone."""
+        store = self._keyspace.by_name(name[0])
+        return None if store is None or store.level == QUORUM or name[2] or name in self._copied else store

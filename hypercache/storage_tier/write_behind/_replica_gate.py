@@ -1,0 +1,135 @@
+"""Decides when the storage tier may get a node's changes: only when no failover can discard them any more."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING
+
+from hypercache.listeners import Listeners
+from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.serving import Request, StoreKind
+from hypercache.serving.reasons import CUT_OFF
+from hypercache.slots import slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.replication.ring_view import RingView
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.ring import View
+    from hypercache.serving import Serving
+    from hypercache.store import Store
+
+
+class Standing(Enum):
+    """Which of a node's changes to ``async`` stores may be sent."""
+
+    IN_SYNC = auto()  # those that the replicas in sync have acknowledged. A node that has only stepped down counts as in sync
+    ALONE = auto()  # all: it is one of two nodes and has lost the other, so there can be no failover
+    CATCHING_UP = auto()  # those in the slots that it serves, which have no replica in sync
+    UNCERTAIN = auto()  # none: it is marked down, or may be so without knowing
+
+
+class ReplicaGate:
+    """Follows this node's `Standing`, and the acknowledgements of its replicas.
+
+    ``has_caught_up`` returns whether this boot is committed and has compared all slots that it has data in.
+
+    Attributes:
+        changed: called after `standing` or `has_returning_members` has changed.
+        returned: called before that if this node is in sync again after a failure or a restart. Its argument returns whether the
+            node served a key of a store until then.
+    """
+
+    def __init__(self, ring: RingView, serving: Serving, anti_entropy: AntiEntropy, has_caught_up: Callable[[], bool]) -> None:
+        self.changed: Listeners[[]] = Listeners()
+        self.returned: Listeners[[Callable[[Store, bytes], bool]]] = Listeners()
+        self.has_returning_members = False  # whether another ring member is not in sync
+        self._ring = ring
+        self._serving = serving
+        self._anti_entropy = anti_entropy
+        self._has_caught_up = has_caught_up
+        self._replicator = anti_entropy.replicator
+        self._has_failed = not ring.is_in_sync  # or restarted, since it was last in sync
+        self.standing = self._current_standing()
+        ring.committed_changed.subscribe(self._ring_changed)
+        serving.changed.subscribe(lambda _: self._update())
+
+    def serves(self, store: Store, key: bytes) -> bool:
+        """Return whether this node is a key's primary in the committed ring."""
+        return self._serves_in(self._ring.committed, store, key)
+
+    def maintain(self) -> None:
+        """Let a node without slots return, because the cluster does not mark it as in sync. Call this periodically."""
+        # The end of a sync with a replica may wake nobody.
+        self._replicator.progress.check_soon()
+        committed = self._ring.committed
+        if self.standing is Standing.CATCHING_UP and not committed.slots_of(committed.table.length) and self._has_caught_up():
+            self._return(committed)
+            self._update()
+
+    def when_replicated(self, done: Callable[[bool], None]) -> None:
+        """Call ``done`` with True once the replicas in sync have all changes so far, or with False if the node leaves `IN_SYNC`.
+
+        No command may be in progress. ``done`` may be called at once.
+        """
+        replicator = self._replicator
+        if replicator.changes.script_suspended():
+            replicator.progress.wait(lambda: not replicator.changes.script_suspended(), partial(self.when_replicated, done))
+            return
+        replicator.request_acks()
+        for node_id in list(replicator.peers):
+            self._anti_entropy.resync_if_lacking(node_id)
+        watches = [AckWatch(peer, follows_position=True) for peer in replicator.peers.values()]
+        unrelieved = replicator.remote_eviction.unrelieved.copy()
+
+        def has_ended() -> bool:
+            # Each watch must be asked every time, because it notes what is in flight.
+            watches[:] = [each for each in watches if not self._has_acknowledged(each)]
+            return self.standing is not Standing.IN_SYNC or not any(self._is_awaited(each, unrelieved) for each in watches)
+
+        replicator.progress.wait(has_ended, lambda: done(self.standing is Standing.IN_SYNC))
+
+    def _has_acknowledged(self, watch: AckWatch) -> bool:
+        return watch.is_in_sync() and not self._anti_entropy.lacks_changes(watch.peer.node_id)
+
+    def _is_awaited(self, watch: AckWatch, unrelieved: dict[int, int]) -> bool:
+        """Return whether a member is in sync and can make room. Only the tier's acknowledgement would allow more evictions."""
+        node_id, replicator = watch.peer.node_id, self._replicator
+        is_stuck = replicator.remote_eviction.unrelieved.get(node_id) != unrelieved.get(node_id)
+        return node_id in self._ring.committed.live and replicator.peers.get(node_id) is watch.peer and not is_stuck
+
+    def _serves_in(self, view: View, store: Store, key: bytes) -> bool:
+        return view.of(store.name).primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        if new.own_id not in new.live:
+            # In a version that this node has skipped, it may have been down.
+            is_up = new.own_id in new.syncing and new.version <= old.version + 1 and not self._ring.is_provisional
+            self._has_failed |= not is_up
+        elif self._has_failed:
+            self._return(old)
+        self._update()
+
+    def _return(self, before: View) -> None:
+        self._has_failed = False
+        self.returned(partial(self._serves_in, before))
+
+    def _update(self) -> None:
+        committed, before = self._ring.committed, (self.standing, self.has_returning_members)
+        self.standing = self._current_standing()
+        self.has_returning_members = not committed.live.issuperset(committed.other_nodes())
+        if (self.standing, self.has_returning_members) != before:
+            self._replicator.progress.check_soon()
+            self.changed()
+
+    def _current_standing(self) -> Standing:
+        committed = self._ring.committed
+        if self._serving.is_set(CUT_OFF):
+            return Standing.UNCERTAIN if self._ring.needs_majority else Standing.ALONE
+        if self._serving.holds(StoreKind.SHARDED, Request.CONFIRMATION):
+            return Standing.UNCERTAIN
+        if not self._has_failed:
+            return Standing.IN_SYNC
+        return Standing.CATCHING_UP if committed.own_id in committed.syncing else Standing.UNCERTAIN

@@ -1,0 +1,286 @@
+"""The storage tier gets no write that a failover can discard."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from hypercache.slots import slot_of
+from tests.storage_tier.simulated import TierCluster
+
+ACCOUNTS = (b"{bank}a", b"{bank}b", b"{bank}c")
+
+
+def primary_of(cluster: TierCluster, key: bytes, asked: int = 1, store: str = "default") -> int:
+    return cluster.node(asked).sharding.ring.committed.of(store).primaries[slot_of(key)]
+
+
+def cut_off(cluster: TierCluster, number: int) -> list[int]:
+    """Separate a node from the other cache nodes, but not from the tier. Return those."""
+    others = [each for each in cluster.world.hosts if each != number]
+    cluster.partition([number], others)
+    return others
+
+
+def wait_until_down(cluster: TierCluster, number: int) -> None:
+    cluster.wait(lambda: not cluster.state.members[number].is_alive)
+    cluster.run(1.0)
+
+
+def recover(cluster: TierCluster) -> None:
+    cluster.heal()
+    cluster.wait(cluster.world.is_healthy, 60.0)
+    cluster.run(2.0)
+    cluster.drain()
+
+
+def transfer(cluster: TierCluster, number: int, source: bytes, target: bytes, amount: int) -> None:
+    replies = cluster.client(number).send_all(["MULTI"], ["DECRBY", source, amount], ["INCRBY", target, amount], ["EXEC"])
+    cluster.wait(lambda: len(replies) == 4)
+    assert isinstance(replies[-1], list), replies
+
+
+def with_confirmed(key: bytes, *settings: str) -> tuple[TierCluster, int]:
+    """Return three nodes whose tier has a key, and its primary."""
+    cluster = TierCluster(3, *settings)
+    assert cluster.ask(1, "SET", key, "old") == b"OK"
+    cluster.drain()
+    return cluster, primary_of(cluster, key)
+
+
+@pytest.mark.parametrize("level", [3, 5, 0])
+@pytest.mark.parametrize("sharding", ["off", "on"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bool, level: int) -> None:
+    cluster = TierCluster(3, f"cluster.max_feature_level={level}")
+    cluster.set_sharding(sharding)
+    cluster.run(2.0)
+    a, b, c = ACCOUNTS
+    assert cluster.ask(1, "MSET", a, 100, b, 100, c, 100) == b"OK"
+    cluster.drain()
+    old = primary_of(cluster, a)
+    others = cut_off(cluster, old)
+    transfer(cluster, old, a, b, 30)
+    wait_until_down(cluster, old)
+    transfer(cluster, others[0], a, c, 5)
+    if restarts:
+        cluster.kill(old, durable=True)
+        cluster.start(old)
+    recover(cluster)
+    assert b"130" not in cluster.ever_stored(b)
+    assert [cluster.stored(key) for key in ACCOUNTS] == [b"95", b"100", b"105"]
+    assert cluster.ask(old, "MGET", *ACCOUNTS) == [b"95", b"100", b"105"]
+
+
+def test_a_silent_replica_holds_the_queue_until_it_is_marked_down() -> None:
+    cluster = TierCluster(3)
+    key = cluster.key_of(1)
+    cluster.pause(3)
+    assert cluster.ask(1, "SET", key, "v") == b"OK"
+    cluster.run(1.0)
+    assert (cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == (None, 1)
+    wait_until_down(cluster, 3)
+    assert (cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == (b"v", 0)
+
+
+def test_a_key_that_is_written_faster_than_the_replicas_acknowledge_still_reaches_the_tier() -> None:
+    cluster = TierCluster(3)
+    cluster.slow_down(0.1, [1], [2, 3])
+    key, client = cluster.key_of(1), cluster.client(1)
+    for _ in range(100):
+        client.ask("INCR", key)
+    assert int(cluster.stored(key) or 0) > 50
+
+
+def test_a_cut_off_node_holds_even_the_writes_that_no_replica_needs() -> None:
+    cluster = TierCluster(3, "replication.replicas=1")
+    key = cluster.key_of(3)
+    cut_off(cluster, 3)
+    wait_until_down(cluster, 3)
+    cluster.run(3.0)
+    assert cluster.ask(3, "SET", key, "v") == b"OK"
+    cluster.run(2.0)
+    assert cluster.stored(key) is None
+    assert "holds its changes back" in cluster.tier(3).queue.trouble()
+    recover(cluster)
+    assert cluster.stored(key) == b"v"
+
+
+def test_a_cut_off_node_does_not_fetch_the_majoritys_versions_by_backfill() -> None:
+    key = b"{t}k"
+    cluster, primary = with_confirmed(key)
+    other = primary % 3 + 1
+    cut_off(cluster, other)
+    assert cluster.ask(primary, "SET", key, "new") == b"OK"
+    cluster.partition([other], [cluster.storage.number])
+    wait_until_down(cluster, other)
+    cluster.world.wires.heal_pairs([(other, cluster.storage.number), (cluster.storage.number, other)])
+    cluster.run(15.0)
+    assert (cluster.stored(key), cluster.ask(other, "GET", key)) == (b"new", b"old")
+
+
+def test_a_discarded_write_that_has_expired_does_not_delete_the_key_in_the_tier() -> None:
+    key = b"{t}k"
+    cluster, old = with_confirmed(key)
+    cut_off(cluster, old)
+    assert cluster.ask(old, "SET", key, "stale", "PX", 300) == b"OK"
+    wait_until_down(cluster, old)
+    recover(cluster)
+    assert (cluster.stored(key), cluster.ask(old, "GET", key)) == (b"old", b"old")
+
+
+def test_an_expired_write_of_the_only_replica_replaces_the_earlier_value_in_the_tier() -> None:
+    cluster, only = with_confirmed(b"k", "replication.replicas=1")
+    cluster.partition([only], [cluster.storage.number])
+    cut_off(cluster, only)
+    wait_until_down(cluster, only)
+    cluster.run(3.0)
+    assert cluster.ask(only, "SET", "k", "new", "PX", 300) == b"OK"
+    cluster.run(1.0)
+    cluster.world.wires.heal()
+    cluster.partition([only], [cluster.storage.number])
+    cluster.wait(cluster.world.is_healthy)
+    recover(cluster)
+    assert cluster.ask(only, "GET", "k") is None
+
+
+def test_discarded_changes_of_a_large_value_leave_the_queue() -> None:
+    key = b"{t}k"
+    cluster, old = with_confirmed(key)
+    cluster.ask(old, "APPEND", key, b"x" * 20_000)
+    cluster.drain()
+    cut_off(cluster, old)
+    for _ in range(5):
+        cluster.ask(old, "APPEND", key, "!")
+    wait_until_down(cluster, old)
+    recover(cluster)
+    assert not any(b"!" in (value or b"") for value in cluster.ever_stored(key))
+    assert not cluster.world.hosts[old].queue_file.entries
+
+
+def test_the_primary_queues_an_independent_key_that_it_merges() -> None:
+    cluster, old = with_confirmed(b"k")
+    cut_off(cluster, old)
+    assert cluster.ask(old, "SET", "k", "merged") == b"OK"
+    wait_until_down(cluster, old)
+    cluster.heal()
+    cluster.partition([old], [cluster.storage.number])
+    cluster.wait(cluster.world.is_healthy)
+    cluster.run(1.0)
+    assert cluster.stored(b"k") == b"merged"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_one_of_two_nodes_drains_its_queue_alone(restarts: bool) -> None:
+    cluster = TierCluster(2)
+    cluster.kill(2)
+    if restarts:
+        cluster.kill(1, durable=True)
+        cluster.start(1)
+    cluster.run(15.0)
+    cluster.fill()
+    cluster.drain()
+    assert cluster.stored(b"key:0") == b"key:0"
+
+
+def test_a_node_that_cannot_catch_up_drains_the_slots_that_it_serves_and_parks_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = TierCluster(3, "storage.queue=2")
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
+    cluster.run(1.0)
+    plain = cluster.key_of(3)
+    tagged = b"{%s}x" % plain
+    cut_off(cluster, 3)
+    assert cluster.ask(3, "MSET", tagged, "stale", tagged + b"y", "stale") == b"OK"
+    wait_until_down(cluster, 3)
+    monkeypatch.setattr(cluster.node(3).sharding, "is_in_sync", lambda: False)
+    cluster.heal()
+    cluster.run(10.0)
+    assert not cluster.state.members[3].is_in_sync
+    client = cluster.client(3, "single")
+    for each in range(5):
+        assert client.ask("SET", tagged + b"%d" % each, "v") == b"OK"
+    cluster.run(1.0)
+    assert cluster.stored(tagged + b"4", "single") == b"v"
+    monkeypatch.undo()
+    recover(cluster)
+    assert b"stale" not in cluster.ever_stored(tagged)
+
+
+def test_parked_changes_are_sent_after_a_restart_of_all_nodes() -> None:
+    cluster = TierCluster(3)
+    cluster.kill(cluster.storage.number)
+    cluster.fill()
+    cluster.kill(1, 2, 3, durable=True)
+    cluster.start(cluster.storage.number, 1, 2, 3)
+    recover(cluster)
+    assert all(cluster.stored(key) == key for key in (b"key:%d" % each for each in range(24)))
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_node_drains_its_queue_before_it_stops(is_removed: bool) -> None:
+    cluster = TierCluster(4)
+    cluster.storage.backend.seconds = 0.4
+    host, key = cluster.world.hosts[3], cluster.key_of(3)
+    client = cluster.client(3)
+    assert client.ask("INCR", key) == 1
+    if is_removed:
+        cluster.send(1, "HYPERCACHE.NODE", "REMOVE", 3)
+    else:
+        host.stop()
+
+    def write_until_moved() -> bool:
+        client.send("INCR", key)
+        return primary_of(cluster, key) != 3
+
+    cluster.wait(write_until_moved)
+    entries = host.queue_file.entries
+    cluster.wait(lambda: not host.alive, 60.0)
+    assert cluster.stored(key) is not None
+    assert not entries
+
+
+def test_a_node_without_slots_drains_its_queue_after_a_restart() -> None:
+    cluster = TierCluster(4)
+    cluster.partition([3], [cluster.storage.number])
+    assert cluster.ask(3, "SET", cluster.key_of(3), "v") == b"OK"
+    assert cluster.ask(1, "HYPERCACHE.NODE", "DRAIN", 3) == b"OK"
+    cluster.wait(lambda: not cluster.state.in_ring(3) and cluster.state.plan is None)
+    cluster.kill(3, durable=True)
+    cluster.heal()
+    cluster.start(3)
+    cluster.drain(3)
+
+
+def test_a_full_replica_does_not_block_the_queue_that_would_allow_evictions() -> None:
+    cluster = TierCluster(3, "memory.maxmemory=2000000", "memory.policy=allkeys-lru")
+    cluster.node(2).keyspace.maxmemory = 600_000
+    tag, client = cluster.key_of(1), cluster.client(1)
+    keys = [b"{%s}%d" % (tag, each) for each in range(30)]
+    assert client.ask("MSET", *[word for key in keys for word in (key, b"x" * 50_000)]) == b"OK"
+    cluster.drain()
+    assert all(cluster.stored(key) for key in keys)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_partition_under_load_loses_no_write_that_wait_has_confirmed(seed: int) -> None:
+    rng, cluster = random.Random(seed), TierCluster(3)
+    keys = [b"{t%d}log" % each for each in range(12)]
+    victim = rng.randint(1, 3)
+    sent: list[tuple[bytes, bytes, list[Any]]] = []
+    for step in range(300):
+        if step == 40:
+            cut_off(cluster, victim)
+        elif step == 240:
+            cluster.heal()
+        key, value = rng.choice(keys), b"%d" % step
+        sent.append((key, value, cluster.client(rng.randint(1, 3)).send_all(["RPUSH", key, value], ["WAIT", 1, 1000])))
+        cluster.run(0.05)
+    recover(cluster)
+    confirmed = [
+        (key, value) for key, value, replies in sent if len(replies) == 2 and all(type(each) is int and each for each in replies)
+    ]
+    lists = {key: cluster.ask(1, "LRANGE", key, 0, -1) for key in keys}
+    assert len(confirmed) > 100
+    assert [(key, value) for key, value in confirmed if value not in lists[key]] == []
