@@ -20,6 +20,9 @@ FEATURE_LEVEL: Final = max(RELEASES)
 FIRST_COMMITTED_LEVEL: Final = 4
 """Releases below this level cannot read the entry that commits a level, so a lower level is only derived from capability bits."""
 
+COPY_HISTORIES_LEVEL: Final = 6
+"""From this level on, the history of each copy of a slot decides which one wins (docs/internals/copies.md)."""
+
 FEATURE_LEVEL_MAX: Final = 255
 """Hello carries a level in one byte."""
 

@@ -83,7 +83,7 @@ def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Ap
     """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
     effect = remotes.standby_refusal(state, command) or _RULES[type(command)](state, command, index, when_ms)
     applied = _versioned(state, effect, index)
-    after = failovers.track(state, former_rings.track(state, applied.state, command), command)
+    after = failovers.track(state, former_rings.track(state, rings.track_sync(state, applied.state), command), command)
     return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms))
 
 

@@ -94,6 +94,7 @@ class MemberLevel(_Command, frozen=True):
     data_since: int = 0  # the first boot whose data it has kept through all restarts; 0 for this boot
     # The ring members that it may not have been able to copy from. The state can show a member as in sync that has restarted.
     unconfirmed: tuple[int, ...] = ()
+    version: int = 0  # the ring version in which it has found itself in sync; 0 for any
 
 
 class ConfirmFailover(_Command, frozen=True):

@@ -7,6 +7,8 @@ replicas, every slot of that store had a source.
 
 A member that is out of sync takes no part in a failover, and may have stale writes that the failed node itself has lost. So when a
 record ends, a `PastFailover` remains until those members have caught up too.
+
+Only feature levels 4 and 5 have these records (`hypercache.replication._legacy`).
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from msgspec.structs import replace
 from hypercache.cluster_state.commands import Code, MemberLevel
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.state import FailoverRecord, LogPosition, PastFailover
-from hypercache.releases import FIRST_COMMITTED_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL, FIRST_COMMITTED_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -48,6 +50,8 @@ def confirm(state: ControlState, command: ConfirmFailover) -> Effect:
 
 def track(before: ControlState, after: ControlState, command: Command) -> ControlState:
     """Return the state after a command with its records added, updated and dropped."""
+    if after.feature_level >= COPY_HISTORIES_LEVEL:
+        return replace(after, failovers={}, past_failovers={}) if after.failovers or after.past_failovers else after
     if after.feature_level < FIRST_COMMITTED_LEVEL or after.ring_version == before.ring_version:
         return after
     ring = {each.node_id for each in before.ring}

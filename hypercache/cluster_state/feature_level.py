@@ -12,7 +12,7 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code, RaiseFeatureLevel
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.releases import FIRST_COMMITTED_LEVEL, describe_level
+from hypercache.releases import COPY_HISTORIES_LEVEL, FIRST_COMMITTED_LEVEL, describe_level
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -81,6 +81,8 @@ def next_raise(state: ControlState, announced: Mapping[int, Announcement], *, fo
     if len(members) < len(_counted(state)):
         return None
     level = min((each.level if forced else each.allowed for each in members.values()), default=0)
+    if state.feature_level < COPY_HISTORIES_LEVEL and _catching_up(state):
+        level = min(level, COPY_HISTORIES_LEVEL - 1)
     if level < FIRST_COMMITTED_LEVEL or level <= state.feature_level:
         return None
     return RaiseFeatureLevel(level, tuple((node_id, each.boot, each.capabilities) for node_id, each in members.items()))
@@ -100,6 +102,8 @@ def obstacles(state: ControlState, announced: Mapping[int, Announcement], *, for
             reasons[member.node_id] = f"has {describe_level(each.level)}"
         elif each.allowed < highest and not forced:
             reasons[member.node_id] = f"has cluster.max_feature_level = {each.hold}"
+        elif state.feature_level < COPY_HISTORIES_LEVEL <= highest and member.node_id in _catching_up(state):
+            reasons[member.node_id] = "is catching up"
     return reasons
 
 
@@ -114,6 +118,12 @@ def raise_level(state: ControlState, command: RaiseFeatureLevel) -> Effect:
             return refused(state, Code.STALE, f"node {each.node_id} has just joined or restarted; try again")
         members[each.node_id] = msgspec.structs.replace(each, capabilities=bits[each.node_id, each.boot])
     return Effect(msgspec.structs.replace(state, feature_level=command.level, members=members))
+
+
+def _catching_up(state: ControlState) -> set[int]:
+    """Return the ring members that may have stale writes. Their copies would have no history at `COPY_HISTORIES_LEVEL`."""
+    holders = (node_id for each in state.past_failovers.values() for node_id in each.holders)
+    return set(filter(state.in_ring, (*state.failovers, *holders))) & state.members.keys()
 
 
 def _counted(state: ControlState) -> list[Member]:

@@ -110,8 +110,8 @@ def _forget_rings(state: ControlState, view: GroupView) -> ForgetRings | None:
 
 
 def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | MemberLevel | None:
-    for node_id in sorted(state.members):
-        member = state.members[node_id]
+    # Of two members that return together, the one with the later data must serve first.
+    for node_id, member in sorted(state.members.items(), key=lambda each: (-each[1].synced_until, each[0])):
         leaves = member.state is MemberState.LEAVING
         if not leaves and member.state not in _BELONGS:
             continue

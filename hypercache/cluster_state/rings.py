@@ -12,6 +12,7 @@ from hypercache.cluster_state.plans import decode_plan, target_layout_of
 from hypercache.cluster_state.state import MemberState, Plan
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES, PLAN_MAX_BYTES, VNODES_MAX_COUNT
+from hypercache.releases import COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -27,10 +28,25 @@ def mark_in_sync(state: ControlState, command: MemberLevel) -> Effect:
         return refused(state, Code.UNKNOWN, f"node {command.node_id} is not a member")
     if command.boot != known.boot or known.state is MemberState.REJOINING:
         return refused(state, Code.STALE, f"node {known.node_id} was in sync in boot {command.boot}, but has restarted")
+    if command.version not in (0, state.ring_version) and state.feature_level >= COPY_HISTORIES_LEVEL:
+        # It may have been marked down since, or another node may have become the primary of its slots.
+        return refused(state, Code.STALE, f"node {known.node_id} was in sync in ring version {command.version}, which is outdated")
     if not command.level:
         demoted = msgspec.structs.replace(known, synced_boot=0)
         return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: demoted}))
     return Effect(_with_in_sync(state, [(known.node_id, command.boot)]))
+
+
+def track_sync(before: ControlState, after: ControlState) -> ControlState:
+    """Return the state after a command with `Member.synced_until` updated."""
+    if after.feature_level < COPY_HISTORIES_LEVEL or after.ring_version == before.ring_version:
+        return after
+    changed = {}
+    for node_id, member in after.members.items():
+        was_in_sync = node_id in before.members and before.members[node_id].may_be_primary
+        if member.may_be_primary != was_in_sync:
+            changed[node_id] = msgspec.structs.replace(member, synced_until=after.ring_version if was_in_sync else 0)
+    return msgspec.structs.replace(after, members={**after.members, **changed}) if changed else after
 
 
 def set_weight(state: ControlState, command: SetWeight) -> Effect:

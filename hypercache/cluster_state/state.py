@@ -105,6 +105,7 @@ class Member(msgspec.Struct, frozen=True):
     zone: str = ""  # its failure domain; empty until it has reported one
     unsaved_since_ms: int = 0  # its disk may have keys that were deleted after this Unix time; 0 if it has none
     plugins: tuple[str, ...] = ()  # the names of the store plug-ins that it last reported, sorted
+    synced_until: int = 0  # the ring version in which it ceased to be in sync; 0 while it is, and below feature level 6
 
     @property
     def may_vote(self) -> bool:

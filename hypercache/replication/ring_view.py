@@ -65,6 +65,7 @@ class RingView:
         self._is_outdated = False  # whether the views come from a state that lacks this boot of the node
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
         self._exclusive: set[str] = set()
+        self._synced_until: Mapping[int, int] = {}
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
         self.needs_majority = False  # whether an exclusive store is served only on the side of the majority
 
@@ -139,9 +140,18 @@ class RingView:
             live.discard(self.own_id)
         self.is_provisional = any(map(state.in_ring, live ^ stated))
         syncing = up - live
+        self._synced_until = {node_id: until for node_id in syncing if (until := state.members[node_id].synced_until)}
         stores = self._store_views(placements, lambda _: (live, syncing), state.ring_version, before)
         after = View(
-            table, self.own_id, live, syncing=syncing, pending=pending, version=state.ring_version, before=before, stores=stores
+            table,
+            self.own_id,
+            live,
+            syncing=syncing,
+            pending=pending,
+            version=state.ring_version,
+            before=before,
+            stores=stores,
+            synced_until=self._synced_until,
         )
         if (stores or before.stores) and (after.version != before.version + 1 or not after.has_same_primaries(before)):
             self._stores_moved = after.version
@@ -226,6 +236,7 @@ class RingView:
                     version=version,
                     before=before.of(name),
                     tolerates_partitions=not is_exclusive,
+                    synced_until=self._synced_until,
                 )
         return {name: views[placement] for name, placement in placements.items()}
 
@@ -261,6 +272,7 @@ class RingView:
                 version=committed.version,
                 before=old_view,
                 stores=self._store_views(placements, self._unsuspected, committed.version, old_view),
+                synced_until=self._synced_until,
             )
         if committed is not old_committed:
             self.committed_changed(old_committed, committed)

@@ -8,8 +8,13 @@ from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.cluster_state.state import ControlState
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.replication._copies.branches import BranchWatch
+from hypercache.replication._copies.copies import Copies
+from hypercache.replication._copies.gate import CopyGate
+from hypercache.replication._copies.relay import Relay
 from hypercache.replication._legacy.recorded_failovers import LocalLog, RecordedFailovers
 from hypercache.replication._legacy.stale_writes import StaleWrites
+from hypercache.replication._legacy.switch import GateSwitch
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
@@ -21,10 +26,10 @@ from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
-from hypercache.replication.sync.handlers import sync_handlers
+from hypercache.replication.sync.handlers import SyncHandler, sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import RecordsTaken
+from hypercache.wire.messages import CopyReport, RecordsTaken
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,6 +54,7 @@ class Replication:
         boot, state, log: see `RecordedFailovers`.
         was_member: whether the node belonged to a cluster before this boot.
         withholds: see `RingReplicator`. Call `withholding_changed` when its results change.
+        feature_level: the one that the data directory records.
 
     Attributes:
         changes: dispatches the stores' changes.
@@ -57,8 +63,10 @@ class Replication:
         inbound: the units received from them.
         non_members: delays the changes of non-members.
         failover: agrees with the other replicas on the last changes of a member that has failed.
-        recorded_failovers: keeps the result in the cluster state.
-        stale_writes: discards that member's other changes.
+        copies: the histories of this node's copies, which decide what becomes of that member's other changes.
+        branches: finds the writes that make a copy a branch.
+        gate: applies that decision.
+        recorded_failovers, stale_writes: take their place below feature level 6.
         groups: the slots that this node still has to sync, or to take over from their old primaries.
         catching_up, handover: the parts of ``groups`` for the sharded stores.
         repair: the background comparison.
@@ -83,6 +91,7 @@ class Replication:
         log: LocalLog | None = None,
         was_member: bool = False,
         withholds: Callable[[int], bool] = lambda node_id: False,
+        feature_level: int = 0,
     ) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
@@ -105,17 +114,26 @@ class Replication:
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=skew_max_ms,
             tracer=tracer,
-            withholds=withholds,
+            withholds=lambda node_id: withholds(node_id) or self.copies.reports.withholds(node_id),
+            keeps_back=lambda store, key: self.gate.keeps_back(store, key),
         )
         if ring is None:
             self.replicator.met.subscribe(full_mesh.met)
         self.inbound = InboundStreams()
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
         self.non_members = NonMemberGate(
-            self.replicator.ring, state, self.changes.dispatch_if_changed, boot=boot if was_member else 0, clock=clock, wall=wall
+            self.replicator.ring,
+            state,
+            self.changes.dispatch_if_changed,
+            boot=boot if was_member else 0,
+            clock=clock,
+            wall=wall,
+            is_watched=lambda: not self.copies.is_settled,
         )
         # It must see each ring change before the handovers do.
-        self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
+        self.failover = Failover(
+            keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of, has_branch=lambda: self.copies.has_branch()
+        )
         self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
         self.anti_entropy = AntiEntropy(
             keyspace,
@@ -125,23 +143,60 @@ class Replication:
             rate=settings.rebalance_rate,
             awaited=self._awaited,
             holds_back=self.recorded_failovers.holds_back,
+            has_branch=lambda: self.copies.is_unattached(),
         )
         self.groups = SyncGroups(
-            self.replicator.ring, self.anti_entropy, self.failover, clock=clock, has_failed=self.recorded_failovers.has_failed
+            self.replicator.ring,
+            self.anti_entropy,
+            self.failover,
+            clock=clock,
+            has_failed=self._has_failed,
+            unmet=lambda store: self.copies.unmet(store),
+            unready=lambda store, node_id: self.copies.unready(store, node_id),
+        )
+        self._add_gates(
+            state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
+        )
+        _, self.catching_up, self.handover = self.groups.sharded
+        self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
+        self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
+
+    def _add_gates(
+        self, state: Callable[[], ControlState], boot: int, level: int, is_skewed: Callable[[int], bool], merges_partitions: bool
+    ) -> None:
+        self.copies: Copies = Copies(
+            self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
+        )
+        self.non_members.applying.subscribe(self.copies.on_foreign_change)
+        self.branches = BranchWatch(self.copies, self.replicator, lambda: sum(each.may_vote for each in state().members.values()))
+        self._relay = Relay(self.anti_entropy, self._clock)
+        self.gate: CopyGate = CopyGate(
+            self._keyspace,
+            self.replicator,
+            self.copies,
+            failover=self.failover,
+            groups=self.groups,
+            inbound=self.inbound,
+            branches=self.branches,
+            relay=self._relay,
+            state=state,
+            is_skewed=is_skewed,
+            merges_partitions=merges_partitions,
         )
         self.stale_writes = StaleWrites(
-            keyspace,
+            self._keyspace,
             self.replicator,
             self.failover,
             self.recorded_failovers,
             self.inbound,
             awaited=self._awaited,
-            is_skewed=lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms),
+            is_skewed=is_skewed,
             merges_partitions=merges_partitions,
+            is_enabled=lambda: not self.copies.is_enabled,
         )
-        _, self.catching_up, self.handover = self.groups.sharded
-        self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
-        self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
+
+    def _has_failed(self) -> bool:
+        return self.copies.has_failed() if self.copies.is_enabled else self.recorded_failovers.has_failed()
 
     def _awaited(self, store: str) -> int:
         """Return the slots of a store that wait for their handover, as a bit set."""
@@ -149,17 +204,19 @@ class Replication:
 
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers for replication messages from peers."""
-        acks = BatchedAcks(self._clock)
+        acks, gate = BatchedAcks(self._clock), GateSwitch(lambda: self.gate if self.copies.is_enabled else self.stale_writes)
         return [
-            ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, self.stale_writes, self.non_members),
+            ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, gate, self.non_members),
+            SyncHandler(CopyReport, self.copies.reports.handle),
             OneWayHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(
                 self.anti_entropy,
                 applier,
                 self._handover_source,
                 failover=self.failover,
-                stale_writes=self.stale_writes,
+                stale_writes=gate,
                 inbound=self.inbound,
+                after_relay=self._relay.after_relay,
             ),
         ]
 
@@ -172,7 +229,8 @@ class Replication:
         """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
         committed = self.replicator.ring.committed
         # A primary that may not serve now may have been replaced, or may still be waiting for changes.
-        return committed.own_id in committed.live and primary != committed.own_id and not self.inbound.is_torn(primary)
+        is_in_sync = committed.own_id in committed.live and self.copies.is_settled
+        return is_in_sync and primary != committed.own_id and not self.inbound.is_torn(primary)
 
     def stats(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""
@@ -194,7 +252,8 @@ class Replication:
             "hypercache_slots_taken_unheard": self.groups.given_up,
             "hypercache_unit_fallbacks": sum(feed.fallbacks for feed in feeds if isinstance(feed, UnitFeed)),
             "hypercache_failover_keys": self.failover.supplied_keys,
-            "hypercache_stale_writes": self.stale_writes.discarded,
+            "hypercache_stale_writes": self.stale_writes.discarded + self.gate.discarded,
+            "hypercache_merged_writes": self.gate.merged,
             "hypercache_slots_mended": self.repair.repaired,
             "hypercache_slots_dropped": self.repair.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,
@@ -217,6 +276,7 @@ class Replication:
     def stop(self) -> None:
         """Stop all synchronization."""
         self.non_members.stop()
+        self.copies.reports.stop()
         self.repair.stop()
         self.groups.stop()
         self.anti_entropy.slices.stop()

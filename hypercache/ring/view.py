@@ -24,8 +24,8 @@ _AS_FLAGS: Final = b"\0" + b"\1" * 255
 class View:
     """Immutable snapshot of the ring as one node sees it.
 
-    A slot's primary is the first in-sync node of its list or, if there is none, the first syncing one (consistency.md, rule 6: an
-    out-of-sync node serves if no other replica is alive).
+    A slot's primary is the first in-sync node of its list or, if there is none, the syncing one that was last in sync
+    (consistency.md, rule 6). ``synced_until`` has that ring version by node; among equals, the first serves.
 
     ``count`` arguments are a store's number of replicas: the store uses the first ``count`` nodes of each list, or all if the list
     is shorter. Results that still hold are reused from ``before``, the previous view.
@@ -49,6 +49,7 @@ class View:
         "pending",
         "primaries",
         "stores",
+        "synced_until",
         "syncing",
         "table",
         "uniform",
@@ -68,6 +69,7 @@ class View:
         before: View | None = None,
         stores: Mapping[str, View] | None = None,
         tolerates_partitions: bool = False,
+        synced_until: Mapping[int, int] | None = None,
     ) -> None:
         self.stores = stores or {}  # the views of the stores that have their own, by name
         self.unsharded = table.anchored  # whether all slots have the same replica list, and so the same primary, by design
@@ -76,6 +78,7 @@ class View:
         self.own_id = own_id
         self.live = frozenset(live)  # in-sync nodes, which may be primary
         self.syncing = frozenset(syncing)  # nodes that are alive but not yet in sync
+        self.synced_until = synced_until or {}
         self.pending = pending  # the target table of the running rebalancing plan
         self.version = version  # ring version
         # Whether every node holds every slot, in both the current and the pending table.
@@ -103,7 +106,7 @@ class View:
             self.pending = before.pending
             self._targets = before._targets
             self._own_slots = before._own_slots
-        if (self.live, self.syncing) == (before.live, before.syncing):
+        if (self.live, self.syncing, self.synced_until) == (before.live, before.syncing, before.synced_until):
             self._acting = before._acting
             self._primaries = before._primaries
             self._owned = before._owned
@@ -249,11 +252,11 @@ class View:
         return list(slots_in(int.from_bytes(flags)))
 
     def _first(self, order: Replicas) -> int:
-        for candidates in (self.live, self.syncing):
-            for node in order:
-                if node in candidates:
-                    return node
-        return NO_NODE
+        for node in order:
+            if node in self.live:
+                return node
+        syncing = (node for node in order if node in self.syncing)
+        return max(syncing, key=lambda node: self.synced_until.get(node, 0), default=NO_NODE)
 
     def _holders_by_slot(self, count: int) -> Sequence[Replicas]:
         by_slot = self._holders[count] = self.table.spread([order[:count] for order in self.table.orders])

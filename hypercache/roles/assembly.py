@@ -147,6 +147,7 @@ def _services(
     # Clients get LOADING while the stores are read. `Drain` closes these ports.
     yield Step("client ports", open_client_ports)
     yield Step("stores", data.persistence.start, data.persistence.stop)
+    yield Step("histories", partial(data.sharding.replication.copies.load, data.persistence, has_queue=server.tier is not None))
     if server.loading is not None:
         # The stores must not change after their files are closed.
         yield Step("loads in progress", stop=server.loading.stop)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
+from hypercache.replication._copies.copies import CopyFiles
 from hypercache.replication._legacy.recorded_failovers import LocalLog
 from hypercache.resp.commands.server.save import Persistence
 
@@ -64,7 +65,7 @@ class Environment(Protocol):
         """Report an unexpected exception of a command."""
 
 
-class StorePersistence(Persistence, LocalLog, Protocol):
+class StorePersistence(Persistence, LocalLog, CopyFiles, Protocol):
     """What keeps a node's stores across restarts."""
 
     @property

@@ -18,6 +18,7 @@ from hypercache.cluster.nodes.failure_detector import FailureDetector
 from hypercache.cluster_state.commands import (
     AddMember,
     BeginPlan,
+    Code,
     Command,
     ConfirmFailover,
     EndPlan,
@@ -357,7 +358,7 @@ class Reconciler:
         running = [(known.node_id, known.boot), *((each.node_id, each.boot) for each in self._linked_members())]
         # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
         unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
-        return MemberLevel(known.node_id, known.boot, has_log=data.has_log(), data_since=data.data_since(), unconfirmed=unconfirmed)
+        return MemberLevel(known.node_id, known.boot, True, data.has_log(), data.data_since(), unconfirmed, state.ring_version)
 
     def _waits_for_indexes(self, state: ControlState, known: Member) -> bool:
         """Return whether to leave this node's slots with their acting primaries, which is safe only while all others are well."""
@@ -450,6 +451,9 @@ class Reconciler:
             is_routine = isinstance(command, ReportUnsaved | ReportPlugins | ForgetRings)
             log = _log.debug if is_routine or (isinstance(command, ConfirmFailover) and command.declines) else _log.info
             log("cluster change: {what}", what=_describe(command, self._state()))
+        elif isinstance(command, MemberLevel) and command.version and outcome.code is Code.STALE:
+            # Another member was faster.
+            self.propose_own_update()
         else:
             self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
 

@@ -87,6 +87,7 @@ class StoreLog(Sink):
         self._now_hlc = now_hlc
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
+        self._copies = b""  # the histories that follow the pending changes; empty if the log has them
         self._waiting: list[Callable[[str | None], None]] = []
         # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
         self._journal_waiters: list[Callable[[str | None], None]] = []
@@ -117,7 +118,9 @@ class StoreLog(Sink):
     @property
     def unwritten(self) -> bool:
         """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
-        return bool(self._busy or self._pending or self._batch or self._awaited or self._waiting or self._journal_waiters)
+        return bool(
+            self._busy or self._pending or self._batch or self._awaited or self._waiting or self._journal_waiters or self._copies
+        )
 
     @property
     def is_syncing(self) -> bool:
@@ -184,6 +187,11 @@ class StoreLog(Sink):
             (self._waiting if during_script else self._journal_waiters).append(done)
             self._changes.schedule_dispatch()
 
+    def add_copies(self, encoded: bytes) -> None:
+        """Queue the histories of the copies (`Batch.copies`). They are written with the changes so far, or after them."""
+        self._copies = encoded
+        self._changes.schedule_dispatch()
+
     def sync(self, done: Callable[[str | None], None]) -> None:
         """Like `wait`, but make the changes durable under any fsync policy."""
 
@@ -231,7 +239,7 @@ class StoreLog(Sink):
 
     # Writing
 
-    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]]) -> bytes | None:
+    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]], copies: bytes) -> bytes | None:
         """Return the batch for a set of changes, or None if there is nothing to write."""
         stores = {store.name: store for store in self._stores()} if levels else {}
         batch = Batch()
@@ -243,14 +251,17 @@ class StoreLog(Sink):
                 batch.begun(name.encode(), store.created, store.stamp)
         epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores} if levels else {}
         _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged)
+        if copies:
+            batch.copies(copies)
         return batch.take() if batch.count else None
 
     def _begin_batch(self) -> bool:
         """Encode the changes that can be written now. Returns False if there are none, and no caller waits."""
         if self._changes.has_changed():
             self._changes.drain()
-        generation, held = self._pending, {}
-        if self._changes.script_suspended():
+        generation, held, is_suspended = self._pending, {}, self._changes.script_suspended()
+        copies = b"" if is_suspended else self._copies
+        if is_suspended:
             # Its flushes are queued, as are keys that it has changed again or that were drained before it was suspended. Only the
             # replicas of quorum stores cannot wait for its end.
             held = {name: pending for name, pending in generation.items() if pending.store.level != QUORUM}
@@ -261,11 +272,11 @@ class StoreLog(Sink):
             self._waiting += self._journal_waiters
             self._journal_waiters = []
         levels = self._levels.changed()
-        if not (generation or self._waiting or levels):
+        if not (generation or self._waiting or levels or copies):
             return False
-        self._pending = held
+        self._pending, self._copies = held, b"" if copies else self._copies
         self._awaited, self._waiting = self._waiting, []
-        self._batch = self._encode_changes(generation, levels)
+        self._batch = self._encode_changes(generation, levels, copies)
         return True
 
     def _advance(self) -> None:

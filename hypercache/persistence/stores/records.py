@@ -49,6 +49,7 @@ END: Final = 4
 
 _BEGUN: Final = b"*2\r\n$16\r\nHYPERCACHE.BEGUN\r\n$8\r\n"
 _LEVELS: Final = b"*2\r\n$17\r\nHYPERCACHE.LEVELS\r\n"
+_COPIES: Final = b"*2\r\n$17\r\nHYPERCACHE.COPIES\r\n"
 _CORRECTED: Final = b"*1\r\n$20\r\nHYPERCACHE.CORRECTED\r\n"
 _NUMBER: Final = struct.Struct(">Q")
 _LEVEL: Final = struct.Struct(">HQ")
@@ -155,6 +156,10 @@ class Batch:
         packed = b"".join([_LEVEL.pack(slot, level) for slot, level in levels.items()])
         self._add(_APPLY, 0, store, b"", b"%s$%d\r\n%s\r\n" % (_LEVELS, len(packed), packed), stamp)
 
+    def copies(self, encoded: bytes) -> None:
+        """Add the histories of the node's copies in all stores, from feature level 6 on. They replace the earlier ones."""
+        self._add(_APPLY, 0, b"default", b"", b"%s$%d\r\n%s\r\n" % (_COPIES, len(encoded), encoded), 1)
+
     def corrected(self, store: bytes, limit: int) -> None:
         """Add a clock correction: no earlier record may keep a stamp above ``limit``."""
         self._add(_APPLY, 0, store, b"", _CORRECTED, limit)
@@ -208,6 +213,11 @@ def begun_in(value: bytes) -> int | None:
 def is_correction(value: bytes) -> bool:
     """Return whether the value is a clock correction marker (`Batch.corrected`)."""
     return value == _CORRECTED
+
+
+def copies_in(value: bytes) -> bytes | None:
+    """Return the encoded histories if the value is such a marker (`Batch.copies`), otherwise None."""
+    return value[value.index(_END, len(_COPIES)) + len(_END) : -len(_END)] if value.startswith(_COPIES) else None
 
 
 def epochs_in(value: bytes) -> dict[int, int] | None:

@@ -24,6 +24,7 @@ from hypercache.persistence.stores.records import (
     SNAPSHOT,
     StoreReader,
     begun_in,
+    copies_in,
     epochs_in,
     is_correction,
 )
@@ -140,6 +141,7 @@ class StoreRecovery:
         self.next_number = 1
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
         self.levels: dict[str, RecoveredEpochs] = {}  # synced epochs of quorum stores by name; valid only if `complete`
+        self.copies = b""  # the last histories of the copies (`Batch.copies`)
         self.cut_bytes = 0  # size of the torn tail of the last segment
 
     def steps(self) -> Iterator[None]:
@@ -499,6 +501,9 @@ class StoreRecovery:
                 store.discard_all()
                 self.levels.pop(message.store, None)
             store.created = max(store.created, created)
+        elif (copies := copies_in(value)) is not None:
+            self.copies = copies
+            self.records -= 1
         elif levels is not None:
             self.levels.setdefault(message.store, RecoveredEpochs(store.created, {})).slots.update(levels)
         else:

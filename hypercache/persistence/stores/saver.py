@@ -82,6 +82,7 @@ class Saver(Sink):
         self._boot = boot
         self._stores = stores
         self._levels = levels
+        self.copies = b""  # the histories of the copies, which each snapshot includes
         self._journal = journal
         self._clock = clock
         self._wall = wall
@@ -222,7 +223,7 @@ class Saver(Sink):
             return
         self._started_ms = int(self._wall() * 1000)
         self._changes_before, self._drops_before = self.changes, self.drops
-        self._chunks = frozen_chunks(self._stores(), self._levels.all())
+        self._chunks = frozen_chunks(self._stores(), self._levels.all(), self.copies)
         if self._log is not None:
             self._log.note_snapshot()
         followed = self._log is not None

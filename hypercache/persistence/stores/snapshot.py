@@ -105,10 +105,10 @@ def snapshot_error(disk: Disk, error: OSError) -> StorageError:
     return translate_error(error, what) or StorageError(f"{what}: {error}")
 
 
-def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]]) -> Iterator[bytes | None]:
+def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]], copies: bytes = b"") -> Iterator[bytes | None]:
     """Freeze the stores and return an iterator over their encoded snapshot. The stores may change during the iteration.
 
-    The iterator yields data, or None at points where the caller may pause.
+    The iterator yields data, or None at points where the caller may pause. ``copies`` is as in `Batch.copies`.
     """
     frozen = [(store, store.freeze(), store.vectors(), store.floor, store.stamp) for store in stores if store.log is None]
     batch = Batch()
@@ -119,6 +119,8 @@ def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int
         if levels.get(store.name):
             # These only take effect once the snapshot is complete.
             batch.levels(name, levels[store.name], stamp)
+    if copies:
+        batch.copies(copies)
     return _chunks(frozen, batch)
 
 

@@ -26,6 +26,7 @@ from hypercache.errors import HyperCacheError
 from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication.sync._screening import IndependentKeys, merges_all_writes
 from hypercache.replication.sync.handlers import SyncHandler
 from hypercache.serving import Event
@@ -137,7 +138,8 @@ class PartitionFence(Sink):
         self._released.clear()
         self._requests.clear()
         self._replication.withholding_changed()
-        if self._serving.serves_alone and self._ring.needs_majority and self._state().feature_level >= _FEATURE_LEVEL:
+        has_level = _FEATURE_LEVEL <= self._state().feature_level < COPY_HISTORIES_LEVEL
+        if self._serving.serves_alone and self._ring.needs_majority and has_level:
             self._replication.changes.add(self, received=False)
             self._periodic.start(_CHECK_SECONDS, now=False)
 

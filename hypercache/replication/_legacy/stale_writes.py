@@ -41,6 +41,7 @@ class StaleWrites:
     Args:
         awaited: returns the slots of a store that this node does not serve yet, as a bit set.
         is_skewed: returns whether a stamp is too far in the future to be accepted.
+        is_enabled: returns whether the cluster is still below feature level 6.
 
     Attributes:
         merges_partitions: whether both sides of a partition may write (``on_partition = "serve"``).
@@ -58,7 +59,9 @@ class StaleWrites:
         awaited: Callable[[str], int],
         is_skewed: Callable[[int], bool],
         merges_partitions: bool,
+        is_enabled: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._is_enabled = is_enabled
         self.merges_partitions = merges_partitions
         self.discarded = 0
         self._keyspace = keyspace
@@ -75,7 +78,7 @@ class StaleWrites:
 
     def screen_all(self) -> None:
         """Determine again whose units the compiled core may apply."""
-        for node_id in self._inbound.by_node:
+        for node_id in self._inbound.by_node if self._is_enabled() else ():
             self._screen(node_id)
 
     def _screen(self, node_id: int) -> bool:

@@ -50,7 +50,7 @@ class InboundStream:
         boot: the member's boot number when it sent the last unit.
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
-        screened: whether each unit must be checked (`hypercache.replication._legacy.stale_writes`).
+        screened: whether each unit must be checked (`hypercache.replication.sync._screening.Gate`).
         torn: whether this node may have a part of a transaction, because changes have arrived outside a unit since the last one.
     """
 
@@ -214,6 +214,11 @@ class InboundStreams:
         """Drop a member's incomplete unit."""
         if (stream := self.by_node.get(node_id)) is not None:
             stream.drop_parts()
+
+    def restart_range(self, node_id: int) -> None:
+        """Call `InboundStream.restart_range` for a member."""
+        if (stream := self.by_node.get(node_id)) is not None:
+            stream.restart_range()
 
     def is_torn(self, node_id: int) -> bool:
         """Return True if this node may have a part of one of a member's transactions."""

@@ -36,11 +36,13 @@ class _Delayed(NamedTuple):
 class NonMemberGate:
     """The links' limit on pending responses limits the changes that wait. ``dispatch`` logs and sends the applied changes.
 
-    ``boot`` is this node's boot number if it was a member before, otherwise 0.
+    ``boot`` is this node's boot number if it was a member before, otherwise 0. While ``is_watched`` returns true, `applying` gets
+    every change.
 
     Attributes:
         has_changes: whether this boot has received a non-member's change while it did not hold all slots.
         report_due: notified when that becomes true.
+        applying: called with the store and the slot of a change before it is applied.
     """
 
     def __init__(
@@ -52,7 +54,10 @@ class NonMemberGate:
         boot: int,
         clock: IReactorTime,
         wall: Callable[[], float],
+        is_watched: Callable[[], bool] = bool,
     ) -> None:
+        self.applying: Listeners[[str, int]] = Listeners()
+        self._is_watched = is_watched
         self.has_changes = False
         self.report_due: Listeners[[]] = Listeners()
         self._ring = ring
@@ -76,7 +81,7 @@ class NonMemberGate:
 
     def admits_all(self) -> bool:
         """Note that a non-member has sent a change. Return True if no change has to wait."""
-        return not self._delayed and self._is_open()
+        return not self._delayed and self._is_open() and not self._is_watched()
 
     def is_delaying(self, key: bytes) -> bool:
         """Return True if a change of a key waits."""
@@ -86,7 +91,8 @@ class NonMemberGate:
         self, message: ReplicateData, now_ms: int, apply: Callable[[int], ReplicateResponse]
     ) -> ReplicateResponse | Deferred[ReplicateResponse]:
         """Call ``apply`` with the time, now or later, and return its response. That is RETRY_LATER if the record takes too long."""
-        if self.admits_all() or (message.key not in self._delayed_keys and self._holds(message)):
+        self.applying(message.store or "default", slot_of(message.key))
+        if (not self._delayed and self._is_open()) or (message.key not in self._delayed_keys and self._holds(message)):
             return apply(now_ms)
         delayed = _Delayed(apply, Deferred())
         self._delayed.append(delayed)

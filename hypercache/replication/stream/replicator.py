@@ -118,6 +118,7 @@ class RingReplicator(Sink):
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
         withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
+        keeps_back: returns whether a key that was queued under an earlier ring must not be sent outside a unit.
     """
 
     def __init__(
@@ -133,6 +134,7 @@ class RingReplicator(Sink):
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
         withholds: Callable[[int], bool] = lambda node_id: False,
+        keeps_back: Callable[[Store, bytes], bool] = lambda store, key: False,
     ) -> None:
         self.ring = ring
         self.tracer = tracer
@@ -142,6 +144,7 @@ class RingReplicator(Sink):
         self.unlinked: Listeners[[int]] = Listeners()
         self.resyncs: dict[int, set[Resync]] = {}
         self.withholds = withholds
+        self.keeps_back = keeps_back
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock
@@ -789,6 +792,9 @@ class _RingMember:
         count = self._replicator.replicas_of(source)
         slot = slot_of(key)
         if self._node_id not in view.targets(slot, count):
+            return False
+        feed = self._replicator.peers[self._node_id].feed
+        if isinstance(feed, UnitFeed) and not feed.sends_units and self._replicator.keeps_back(source, key):
             return False
         # A key that is missing because this node dropped its slot must not be replicated as a deletion, even if the slot is back.
         is_complete = view.holds(slot, count) and not self._replicator.has_dropped_queued_keys(self._node_id)

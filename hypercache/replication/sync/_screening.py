@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from hypercache.changes.record_codec import stamp_in
 from hypercache.errors import MalformedMessageError
-from hypercache.slots import hash_tag_of, slot_of
+from hypercache.slots import BRACE, hash_tag_of, slot_of
 from hypercache.wire import Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -87,7 +87,10 @@ class IndependentKeys:
         slot = slot_of(key)
         if slot not in self._listed:
             self._listed.add(slot)
-            self._tags.update(map(hash_tag_of, self._store.slot_keys(slot)))
+            keys = self._store.slot_keys(slot)
+            # Most slots have no tags at all, and this test takes a tenth of the time.
+            if BRACE in b"".join(keys):
+                self._tags.update(map(hash_tag_of, keys))
         return not key or key not in self._tags
 
 

@@ -66,7 +66,10 @@ class CatchUp:
 
     Args:
         stores: returns the stores that ``ring`` places.
-        has_failed: returns whether the cluster state has a failover record of this node.
+        has_failed: returns whether this node may have stale writes.
+        unmet: returns the slots whose copies here do not follow their primaries. They are compared even if this node is in sync.
+            None means that copies have no histories.
+        unready: returns the slots that must not be compared with a member yet.
 
     Attributes:
         on_in_sync: called when this node has caught up after its start.
@@ -81,11 +84,15 @@ class CatchUp:
         clock: IReactorTime,
         stores: Callable[[], list[str]],
         has_failed: Callable[[], bool] = bool,
+        unmet: Callable[[], int | None] = lambda: None,
+        unready: Callable[[int], int] = lambda node_id: 0,
     ) -> None:
         self.on_in_sync: Listeners[[]] = Listeners()
         self.on_complete: Listeners[[]] = Listeners()
         self._stores = stores
         self._has_failed = has_failed
+        self._unmet = unmet
+        self._unready = unready
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._clock = clock
@@ -119,6 +126,13 @@ class CatchUp:
         self._started = False
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
+
+    def recheck(self) -> None:
+        """Apply a change in the results of ``unmet`` or ``unready``."""
+        if self._started and (self._unmet() or 0) & ~self._all_missing():
+            self._refresh(self._ring.view)
+        elif self._missing:
+            self._request_missing()
 
     @property
     def is_in_sync(self) -> bool:
@@ -168,7 +182,8 @@ class CatchUp:
         inputs = _Inputs(view, agreed, syncing, unsynced, self._former_slots(view))
         before, self._inputs = self._inputs, inputs
         has_failed_again = syncing and before is not None and inputs.ends_outage(before)
-        if before is not None and inputs.is_as(before) and not has_failed_again:
+        unmet = self._unmet()
+        if before is not None and inputs.is_as(before) and not (has_failed_again or (unmet or 0) & ~self._all_missing()):
             self._request_missing()
             return
         length = view.table.length
@@ -193,6 +208,8 @@ class CatchUp:
         self._gained = gained
         self._syncing = syncing
         wanted = gained | held | inputs.former if syncing else gained
+        for node_id in in_sync if unmet else ():
+            in_sync[node_id] &= ~(unmet or 0)
         missing = wanted & ~orphans
         for slots in in_sync.values():
             missing &= ~slots
@@ -200,9 +217,16 @@ class CatchUp:
         # No other replica is up, so no node has more data.
         in_sync[NO_NODE] = in_sync.get(NO_NODE, 0) | self._missing.pop(NO_NODE, 0)
         for node_id in sorted(unsynced) if wanted & orphans else ():
-            if slots := wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0):
-                self._missing[node_id] = self._missing.get(node_id, 0) | slots
+            slots = wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0)
+            # With histories, only the primary merges copies.
+            self._add_missing(node_id, slots if unmet is None else slots & agreed.served_by((node_id, view.own_id)))
+        for node_id, slots in agreed.by_primary(unmet).items() if unmet else ():
+            self._add_missing(node_id, slots)
         self._request_missing()
+
+    def _add_missing(self, source: int, slots: int) -> None:
+        if slots:
+            self._missing[source] = self._missing.get(source, 0) | slots
 
     def _former_slots(self, view: View) -> int:
         """Return the slots that may have stale writes, and that this node neither holds nor is about to hold."""
@@ -259,9 +283,10 @@ class CatchUp:
             return
         for source, slots in self._missing.items():
             if source not in self._in_flight and self._anti_entropy.replicator.link_to(source) is not None:
-                some = list(islice(slots_in(slots), _SLOTS_PER_BATCH))
-                self._in_flight[source] = flags_of(some)
-                self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
+                some = list(islice(slots_in(slots & ~self._unready(source)), _SLOTS_PER_BATCH))
+                if some:
+                    self._in_flight[source] = flags_of(some)
+                    self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
         if self._missing:
             # Retry sources that are offline or whose job failed.
             self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._refresh(self._ring.view))
@@ -271,7 +296,7 @@ class CatchUp:
 
     def _job_done(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
-        requested = self._in_flight.pop(source, 0)
+        requested = self._in_flight.pop(source, 0) & ~(self._unmet() or 0)
         missing = self._missing.get(source, 0)
         if in_sync and missing:
             self._in_sync[source] = self._in_sync.get(source, 0) | missing & requested

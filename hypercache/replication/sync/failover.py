@@ -6,7 +6,7 @@ end up with the longest history that any of them has, which includes every write
 
 A replica that has a part of a transaction, or is too far behind for that, reports itself as not in sync if another one is. It is
 then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
-arrive later (`hypercache.replication._legacy.stale_writes`).
+arrive later (docs/internals/copies.md).
 
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
 """
@@ -74,6 +74,9 @@ class FailedNode(msgspec.Struct, eq=False):
 class Failover:
     """Runs a failover for each member that fails while this node is in sync.
 
+    ``has_branch`` returns whether this node has writes of its own in the slots of other primaries. It then counts as torn, unless
+    it is the only replica with a position.
+
     Attributes:
         failed: the members that have failed, by node id.
         boot_of: returns a member's committed boot number, or None without a control plane.
@@ -90,7 +93,9 @@ class Failover:
         *,
         clock: IReactorTime,
         boot_of: Callable[[int], int | None],
+        has_branch: Callable[[], bool] = bool,
     ) -> None:
+        self._has_branch = has_branch
         self.failed: dict[int, FailedNode] = {}
         self.boot_of = boot_of
         self.finished: list[Callable[[int, bool], None]] = []
@@ -156,7 +161,7 @@ class Failover:
             failed.awaited &= after.live
             if node_id in after.live or own not in after.live:
                 self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
-                self._inbound.by_node[node_id].restart_range()
+                self._inbound.restart_range(node_id)
             elif failed.outcome is Outcome.BEHIND and not self._may_step_down():
                 self._finish_unknown(failed)
             else:
@@ -190,12 +195,13 @@ class Failover:
         if failed.awaited or failed.outcome is not Outcome.PENDING:
             return
         intact = [each for each in failed.responses if not each.torn]
+        is_torn = failed.torn or (self._has_branch() and any(each.position for each in failed.responses))
         # A torn replica that is ahead of these has confirmed writes that they lack.
-        latest = max([each.position for each in intact] + [0 if failed.torn else failed.position])
+        latest = max([each.position for each in intact] + [0 if is_torn else failed.position])
         is_complete = all(each.position <= latest for each in failed.responses) and failed.position <= latest
-        if is_complete and not failed.torn and all(each.supplied for each in intact):
+        if is_complete and not is_torn and all(each.supplied for each in intact):
             self._finish(failed, Outcome.IN_SYNC)
-        elif intact and self._may_step_down() and (is_complete or not all(each.supplied or failed.torn for each in intact)):
+        elif intact and self._may_step_down() and (is_complete or not all(each.supplied or is_torn for each in intact)):
             _log.warn("this node lacks changes of failed node {id} that another replica has; it catches up", id=failed.node_id)
             failed.outcome = Outcome.BEHIND
             self._clock.callLater(0, self.on_behind)
@@ -238,7 +244,7 @@ class Failover:
             failed.awaited.remove(peer)
             self._decide(failed)
         else:
-            request = FailoverRequest(failed.node_id, failed.position, failed.torn)
+            request = FailoverRequest(failed.node_id, failed.position, failed.torn or self._has_branch())
             extension = Extension(more=More(view=self._committed.version))
             try:
                 link.ask(request, partial(self._on_response, failed, peer), timeout=FAILOVER_MAX_SECONDS, extension=extension)
@@ -289,9 +295,10 @@ class Failover:
         return result
 
     def _response(self, failed: FailedNode, peer: int, *, supplied: bool) -> FailoverResponse:
-        if not supplied and not failed.torn:
+        is_torn = failed.torn or self._has_branch()
+        if not supplied and not is_torn:
             failed.lagging.add(peer)
-        return FailoverResponse(failed.position, failed.torn, supplied)
+        return FailoverResponse(failed.position, is_torn, supplied)
 
     def _supply(self, failed: FailedNode, peer: int, position: int) -> bool:
         """Queue the keys that a replica at ``position`` lacks. Returns False if they are no longer all known."""

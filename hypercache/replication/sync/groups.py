@@ -63,13 +63,14 @@ class Group(NamedTuple):
 
 
 class SyncGroups:
-    """All groups of a node. ``has_failed`` is passed to `CatchUp`.
+    """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
         changed: callbacks, called when the result of `waiting_of` changes, unless a ring change notification is about to follow.
         waiting: an opaque object that is replaced before `changed` is called. The compiled core compares it.
         caught_up: called when a group has no more slots to sync.
+        handed_over: called with a group's handover and the arguments of `Handover.received`.
     """
 
     def __init__(
@@ -80,10 +81,15 @@ class SyncGroups:
         *,
         clock: IReactorTime,
         has_failed: Callable[[], bool] = bool,
+        unmet: Callable[[str], int | None] = lambda store: None,
+        unready: Callable[[str, int], int] = lambda store, node_id: 0,
     ) -> None:
         self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
         self.caught_up: Listeners[[]] = Listeners()
+        self.handed_over: Listeners[[Handover, int, int]] = Listeners()
+        self._unmet = unmet
+        self._unready = unready
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._failover = failover
@@ -181,6 +187,11 @@ class SyncGroups:
 
     # Catch-up
 
+    def recheck(self) -> None:
+        """Apply a change in the results of ``unmet`` or ``unready``."""
+        for group in self._all():
+            group.catch_up.recheck()
+
     @property
     def is_in_sync(self) -> bool:
         """Whether this boot has all data that the active ring assigns to it."""
@@ -204,11 +215,20 @@ class SyncGroups:
 
     def _new_group(self, ring: Ring, name: str | None) -> Group:
         stores = partial(self._stores_of, name)
-        catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores, has_failed=self._has_failed)
+        catch_up = CatchUp(
+            ring,
+            self._anti_entropy,
+            clock=self._clock,
+            stores=stores,
+            has_failed=self._has_failed,
+            unmet=partial(self._unmet, name or ""),
+            unready=partial(self._unready, name or ""),
+        )
         catch_up.on_in_sync.subscribe(self._on_in_sync)
         catch_up.on_complete.subscribe(lambda: self.caught_up())
         handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores, store=name or "")
         handover.changed.subscribe(self.publish)
+        handover.received.subscribe(partial(self.handed_over, handover))
         return Group(ring, catch_up, handover)
 
     def _stores_of(self, name: str | None) -> list[str]:

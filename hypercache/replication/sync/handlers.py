@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 _FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "this node exchanges no data with that one before a failover")
 """A restarted primary must not catch up from this node before the failover, because another replica may be further ahead."""
 
+_RELAY_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "a replica has yet to get the writes that were merged from that node")
+
 
 @implementer(IMessageHandler)
 class SyncHandler:
@@ -62,19 +64,22 @@ def sync_handlers(
     failover: Failover,
     stale_writes: Gate,
     inbound: InboundStreams,
+    after_relay: Callable[[int, Callable[[], Any], Any], Any] = lambda node_id, respond, refusal: respond(),
 ) -> list[SyncHandler]:
-    """Return all sync handlers of a node."""
+    """Return all sync handlers of a node. ``after_relay`` is `hypercache.replication._copies.relay.Relay.after_relay`."""
 
     def digests(context: PeerContext, message: DigestRequest) -> Any:
         if stale_writes.is_unannounced(context.link):
             return _FAILOVER_FIRST
-        return anti_entropy.compare_digests(message, context.stamp, _view(context))
+        respond = partial(anti_entropy.compare_digests, message, context.stamp, _view(context))
+        return after_relay(context.node_id, respond, _RELAY_FIRST)
 
     def pull(context: PeerContext, message: SlotPull) -> Any:
         if stale_writes.is_unannounced(context.link):
             return _FAILOVER_FIRST
         stale_writes.on_pull(context.link, _view(context))
-        return anti_entropy.serve_pull(context.node_id, message, _view(context))
+        respond = partial(anti_entropy.serve_pull, context.node_id, message, _view(context))
+        return after_relay(context.node_id, respond, _RELAY_FIRST)
 
     def admit(link: PeerLink, message: SlotRecords, extension: Extension | None) -> bool:
         if not stale_writes.accepts(link, message.store, versions_of(message)):

@@ -2,8 +2,8 @@
 
 A committed change reaches each member at a different time. The old primary accepts writes until it learns that it was replaced, and
 the last of them are in flight for a while after that. The new primary therefore sends a HandoverRequest. The old one responds when
-it has applied the same ring and sent every change (`hypercache.replication.sync.handover_source`); responses and changes travel in
-order. That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
+it has applied the same ring and every change is acknowledged (`hypercache.replication.sync.handover_source`).
+That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
 The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead. A node that is cut off from the
@@ -67,6 +67,7 @@ class Handover:
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
         changed: callbacks, called when `waiting` is replaced, unless a ring change notification is about to follow.
+        received: called with an old primary and the slots of which this node has got all its writes, before it serves them.
         taken: number of slots taken over from other nodes.
         compared: how many of those needed a comparison.
         given_up: number of slots served without a response from the old primary.
@@ -86,6 +87,7 @@ class Handover:
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
+        self.received: Listeners[[int, int]] = Listeners()
         self.taken = 0
         self.compared = 0
         self.given_up = 0
@@ -108,6 +110,19 @@ class Handover:
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
         self._followed = NO_NODE
         ring.changed.subscribe(self._ring_changed)
+
+    @property
+    def awaited(self) -> int:
+        """The slots that wait for another node, as a bit set, whether or not all are held."""
+        return reduce(or_, self._by_source.values(), 0)
+
+    def by_source(self) -> dict[int, int]:
+        """Return the slots that wait for each node."""
+        return dict(self._by_source)
+
+    def excuse(self, source: int, slots: int) -> None:
+        """Stop waiting for a node in some slots, because it has no write there that counts."""
+        self._complete(source, slots)
 
     def inherit(self, other: Handover) -> None:
         """Wait for the same slots as the handover that was responsible for the stores until now."""
@@ -145,7 +160,7 @@ class Handover:
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
         reclaimed: dict[int, list[int]] = {}
-        for slot in slots_in(int.from_bytes(view.owned) & ~self._awaited()):
+        for slot in slots_in(int.from_bytes(view.owned) & ~self.awaited):
             source = next((node for node in view.holders(slot, view.table.length) if node in linked), NO_NODE)
             if source != NO_NODE:
                 reclaimed.setdefault(source, []).append(slot)
@@ -218,10 +233,10 @@ class Handover:
         is_followed = source == self._followed and self._failover.has_complete_units(source)
         has_sent_all = response.told and not self._failover.has_restarted(source)
         if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
-            self.taken += self._settle(source, slots)
+            self.taken += self._complete(source, slots)
         elif has_sent_all:
             self._settle(source, slots & self._reclaimed)
-            self.taken += self._settle(source, slots & self._catching_up.slots_synced_with(source))
+            self.taken += self._complete(source, slots & self._catching_up.slots_synced_with(source))
         self._compare(source)
 
     def _compare(self, source: int) -> None:
@@ -240,7 +255,7 @@ class Handover:
             return
         if source in self._timeouts:
             self._timeouts[source].reset(HANDOVER_MAX_SECONDS)
-        count = self._settle(source, flags_of(job.slots))
+        count = self._complete(source, flags_of(job.slots))
         self.taken += count
         self.compared += count
         self._compare(source)
@@ -268,6 +283,11 @@ class Handover:
         self.given_up += count
         _log.warn("node {id} did not hand over {count} slots in time: serving them from local data", id=source, count=count)
 
+    def _complete(self, source: int, slots: int) -> int:
+        """Like `_settle`, for slots of which this node has all writes of that node."""
+        self.received(source, slots & self._by_source.get(source, 0))
+        return self._settle(source, slots)
+
     def _settle(self, source: int, slots: int) -> int:
         """Stop waiting for a node in some slots (`slots_in`); return how many of them waited for it."""
         settled = slots & self._by_source.get(source, 0)
@@ -289,15 +309,12 @@ class Handover:
                 timer = timers.pop(source)
                 if timer.active():
                     timer.cancel()
-        waiting = self._awaited()
+        waiting = self.awaited
         self._reclaimed &= waiting
         if self.holding or (waiting and self._ring.view.unsharded):
             self.waiting = bytearray(b"\1" * SLOTS)
         else:
             self.waiting = bytearray(waiting.to_bytes(SLOTS)) if waiting else None
-
-    def _awaited(self) -> int:
-        return reduce(or_, self._by_source.values(), 0)
 
 
 def _followed_primary(view: View) -> int:

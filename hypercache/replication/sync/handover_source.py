@@ -82,21 +82,26 @@ class HandoverSource:
         positions = replicator.queued_positions()
         if self._positions is None:
             self._positions = positions
-        peer = replicator.peers.get(node_id)
-        # The new primary of an unsharded store compares nothing, so it must have applied the changes, not just been sent them.
-        acks = AckWatch(peer) if peer is not None and self._ring.view.stores else None
-        if acks is not None:
-            acks.peer.request_acks()
-        outcome = partial(self._outcome, node_id, acks)
-        replicator.progress.wait(outcome, lambda: response.callback(outcome() or self._overdue(node_id)), _DRAIN_SECONDS)
+        # The new primary would discard a change that it has refused. A replica that lacks one would have the new primary's changes
+        # without those before them, so the replicas in sync are awaited too, for a short time.
+        live = self._ring.committed.live
+        acks = {each: AckWatch(peer) for each, peer in replicator.peers.items() if each == node_id or (each in live and peer.link)}
+        for watch in acks.values():
+            watch.peer.request_acks()
+        outcome = partial(self._outcome, node_id, acks.get(node_id))
+
+        def is_decided() -> bool:
+            found = outcome()
+            return found is not None and (not found.told or all(watch.is_in_sync() for watch in acks.values()))
+
+        replicator.progress.wait(is_decided, lambda: response.callback(outcome() or self._overdue(node_id)), _DRAIN_SECONDS)
 
     def _outcome(self, node_id: int, acks: AckWatch | None) -> HandoverResponse | None:
         """Return the response, or None while the feed is still sending."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
-        if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
+        if acks is None or peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
             return HandoverResponse(False)
-        is_sent = not peer.feed.has_unsent if acks is None else acks.is_in_sync()
-        return HandoverResponse(True) if is_sent else None
+        return HandoverResponse(True) if acks.is_in_sync() else None
 
     def _overdue(self, node_id: int) -> Message:
         replicator = self._anti_entropy.replicator

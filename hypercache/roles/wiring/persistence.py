@@ -257,6 +257,7 @@ class LocalPersistence:
             manifest=self._manifest,
         )
         self._saver.saved_ms, self._saver.size = recovery.saved_ms, recovery.snapshot_bytes
+        self._saver.copies = recovery.copies
         keyspace.end_loading()
         # Subscribe only now, so that loaded records do not count as changes.
         if self._log is not None:
@@ -368,6 +369,17 @@ class LocalPersistence:
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts."""
         return self._boots.first if self.mode in _PERSISTENT_MODES else self._identity.boot
+
+    def saved_copies(self) -> bytes:
+        """Return the histories of the copies that were loaded with the stores; empty for none."""
+        return b"" if self._recovery is None else self._recovery.copies
+
+    def save_copies(self, encoded: bytes) -> None:
+        """Save the histories of the copies after all changes so far."""
+        if self._saver is not None and encoded != self._saver.copies and not self._is_stopped:
+            self._saver.copies = encoded
+            if self._log is not None:
+                self._log.add_copies(encoded)
 
     def log_ends(self) -> list[LogPosition]:
         """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""

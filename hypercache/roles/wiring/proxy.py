@@ -25,6 +25,7 @@ from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.proxy.write_history import ProxyWriteHistory
+from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication.ring_view import RingView
 from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService
@@ -111,6 +112,9 @@ class ProxyWiring:
             no_quorum_reason=self.not_ready_reason,
         )
         cluster_port.watch_links(self, self.near)
+        notices = BranchNotices(identity.node_id, tuple)
+        notices.ended.subscribe(lambda node_id: self._writes.member_lost(node_id, self.ring.view, int(context.wall() * 1000)))
+        cluster_port.add_handler(notices.handler())
         if self.filtering is not None:
             cluster_port.watch_links(self.filtering)
             cluster_port.add_handler(self.filtering.handler())

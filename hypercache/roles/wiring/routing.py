@@ -183,7 +183,9 @@ class RoutingWiring:
             has_received=replication.groups.has_received,
             is_branch=self._sharding.is_branch,
         )
-        self._sharding.branch_ended.subscribe(lambda node_id: acks.member_lost(node_id, ring.committed, int(self._wall() * 1000)))
+        self._sharding.branch_notices.ended.subscribe(
+            lambda node_id: acks.member_lost(node_id, ring.committed, int(self._wall() * 1000))
+        )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks
 

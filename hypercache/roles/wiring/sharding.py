@@ -17,9 +17,9 @@ from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.levels import ASYNC
 from hypercache.limits import STORES_MAX_COUNT
-from hypercache.listeners import Listeners
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
+from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._legacy.partition_fence import PartitionFence
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum.handlers import quorum_handlers
@@ -77,8 +77,9 @@ class ShardingWiring(DataPlane):
     ) -> None:
         self.links = links or PeerLinks()
         self.control_machine = control_machine or ControlMachine()  # holds the applied cluster state
-        self.branch_ended: Listeners[[int]] = Listeners()  # called with a node whose writes from a partition may be discarded
+        self.branch_notices = BranchNotices(identity.node_id, self.links.links)
         self._local_log = log
+        self._holds_branches = False
         self._settings = settings
         self._identity = identity
         self.keyspace = keyspace
@@ -107,7 +108,11 @@ class ShardingWiring(DataPlane):
             log=log,
             was_member=bool(identity.cluster_id),
             withholds=lambda node_id: self.partition_fence.withholds(node_id),
+            feature_level=identity.feature_level,
         )
+        self.replication.branches.ended.subscribe(self.branch_notices.announce)
+        self.branch_notices.ended.subscribe(self.replication.inbound.restart_range)
+        self.replication.copies.changed.subscribe(self._hold_branches)
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure).replay
         self.applier = Applier(keyspace, skew_max_ms, replay=replay, refuses_quorum=True)
@@ -160,13 +165,16 @@ class ShardingWiring(DataPlane):
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
         renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=self.links.link_to, seconds=seconds)
         self.quorum.renew_lease.subscribe(renewer.renew_if_due)
-        cluster_port.add_handler(self.partition_fence.handler(), *quorum_handlers(self.quorum, service))
-        cluster_port.watch_links(self.clock_skew)
+        cluster_port.add_handler(
+            self.partition_fence.handler(), self.branch_notices.handler(), *quorum_handlers(self.quorum, service)
+        )
+        cluster_port.watch_links(self.clock_skew, self.branch_notices)
 
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
         self.quorum.applied(before, after)
         self.replication.non_members.state_changed()
+        self.replication.copies.refresh()
         if affects_sharding(before, after):
             self.handover.publish()
 
@@ -197,12 +205,22 @@ class ShardingWiring(DataPlane):
         if not suspects and self.serving.is_set(CUT_OFF):
             if not self.ring.is_in_sync:
                 # No failover follows, although its writes of that time may be discarded.
-                self.branch_ended(self._identity.node_id)
+                self.branch_notices.announce()
             self.serving.record(Event.RECONNECTED, self._reactor.seconds())
 
     def is_branch(self, node_id: int) -> bool:
         """Return whether WAIT must not count the copies of a node, because a majority may replace them."""
-        return node_id == self.ring.own_id and bool(self.ring.suspects) and self.ring.needs_majority
+        is_cut_off = node_id == self.ring.own_id and bool(self.ring.suspects) and self.ring.needs_majority
+        return is_cut_off or self.replication.copies.is_branch(node_id)
+
+    def _hold_branches(self) -> None:
+        """Hold all commands while this node is the primary of a branch, until it has stepped down."""
+        must_hold = self.replication.copies.must_step_down()
+        if must_hold != self._holds_branches:
+            self._holds_branches = must_hold
+            self.serving.record(
+                Event.MINORITY_WRITES_FOUND if must_hold else Event.MINORITY_WRITES_SETTLED, self._reactor.seconds()
+            )
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Pause the quorum stores around a planned change of primaries."""
@@ -240,7 +258,7 @@ class ShardingWiring(DataPlane):
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
+        return self.quorum.can_reach_majority() and not (self.replication.failover.is_behind or self._holds_branches)
 
     def has_minority_writes(self) -> bool:
         """Return whether this node has writes from a partition that the members would merge, and may have to discard."""
@@ -280,7 +298,7 @@ class ShardingWiring(DataPlane):
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it."""
-        return self.replication.groups.is_in_sync and self.quorum.is_in_sync()
+        return self.replication.groups.is_in_sync and self.replication.copies.is_complete() and self.quorum.is_in_sync()
 
     def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

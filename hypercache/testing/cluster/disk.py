@@ -9,6 +9,7 @@ import msgspec
 
 from hypercache.cluster_state.state import LogPosition
 from hypercache.raft_stores.stores import RefusingLog
+from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
     import random
@@ -30,6 +31,7 @@ class StoreImage(msgspec.Struct, frozen=True):
     floor: int
     created: int  # the index of the entry that created a named store
     epochs: Mapping[int, int]  # a quorum store's synced epochs by slot
+    copies: bytes = b""  # the histories of the node's copies, in the image of the default store
 
 
 class HostDisk:
@@ -45,6 +47,7 @@ class HostDisk:
         self.is_stalled = False  # whether syncs cannot complete
         self.ends: list[LogPosition] = []  # for each boot whose records it has kept; the offset counts calls of `sync`
         self._random = rng
+        self._copies = b""
         self._syncing: dict[str, StoreImage] | None = None
         self._waiting: list[Callable[[bool], None]] = []
 
@@ -78,6 +81,14 @@ class HostDisk:
         """Return the first boot whose records it has kept."""
         return self.ends[0].boot
 
+    def saved_copies(self) -> bytes:
+        """Return the histories of the copies that were loaded."""
+        return self._copies
+
+    def save_copies(self, encoded: bytes) -> None:
+        """Put the histories of the copies into the next image."""
+        self._copies = encoded
+
     def log_ends(self) -> list[LogPosition]:
         """Return `ends`."""
         return self.ends
@@ -94,6 +105,7 @@ class HostDisk:
         """Load the durable state into a node that is starting."""
         self._keyspace, self._quorum, self._clock = keyspace, quorum, clock
         self._syncing, self._waiting, self.is_stalled = None, [], False
+        self._copies = self.images[DEFAULT_STORE].copies if DEFAULT_STORE in self.images else b""
         if not self.images:
             return
         keyspace.begin_loading(RefusingLog(""))
@@ -131,7 +143,8 @@ class HostDisk:
         records = {key: (record.value, record.deadline, record.stamp) for key in keys if (record := store.record(key)) is not None}
         quorum_store = self._quorum.of(store)
         epochs = self.epochs_of(store.name, store.created) if quorum_store is None else dict(quorum_store.synced.levels())
-        return StoreImage(records, dict(store.buried()), store.floor, store.created, epochs)
+        copies = self._copies if store.name == DEFAULT_STORE else b""
+        return StoreImage(records, dict(store.buried()), store.floor, store.created, epochs, copies)
 
     def _begin_sync(self) -> None:
         if self._waiting and self._syncing is None:

@@ -90,6 +90,32 @@ class PartitionResponse(Message, frozen=True, gc=False):
     had_majority: bool  # it has not been cut off, stalled or restarted in that time
 
 
+class CopyReport(Message, frozen=True, gc=False):
+    """The histories of the sender's copies of slots, from feature level 6 on; answered by CopyReportResponse."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x2E, 0x2F, True
+    PARTS = (u64("ring_version"), flag("is_settled"), flag("is_recipient_in_sync"), rest("copies"))
+    ring_version: int
+    is_settled: bool  # the sender is in sync, and each of its copies is the primary's or follows it
+    is_recipient_in_sync: bool  # in that ring version
+    copies: bytes  # `hypercache.replication._copies.table.encode`
+
+
+class CopyReportResponse(Message, frozen=True, gc=False):
+    """Response to CopyReport: the recipient judges the sender's changes by it from now on."""
+
+    TYPE = 0x2F
+    PARTS = ()
+
+
+class BranchEnded(Message, frozen=True, gc=False):
+    """Tells a member of release 0.6.0 or later that writes which the sender accepted while it was cut off may be discarded."""
+
+    TYPE = 0x36
+    PARTS = (u64("count"),)
+    count: int  # how often that has happened in this boot
+
+
 class FeedRequest(Message, frozen=True, gc=False):
     """Asks a member for the next page of an outbound feed, from feature level 5 on; answered by FeedResponse."""
 

@@ -23,6 +23,7 @@ class KeepAlive(Message, frozen=True, gc=False):
 
 _LARGE_UNITS_LEVEL: Final = 4
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
+_COPY_HISTORIES_LEVEL: Final = 6
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -63,6 +64,11 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_large_units(self) -> bool:
         """Whether the node accepts replication units of any size, also as a storage node. ``clock`` carries its feature level."""
         return self.clock >> 8 & 0xFF >= _LARGE_UNITS_LEVEL
+
+    @property
+    def has_copy_histories(self) -> bool:
+        """Whether the node's release knows CopyReport and BranchEnded."""
+        return self.clock >> 8 & 0xFF >= _COPY_HISTORIES_LEVEL
 
     @property
     def accepts_custom_fragments(self) -> bool:

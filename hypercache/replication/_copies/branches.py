@@ -1,0 +1,98 @@
+"""Finds the first write of a node that is cut off from the majority to a slot whose committed primary it is not."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.changes.dispatcher import Sink
+from hypercache.levels import ASYNC
+from hypercache.listeners import Listeners
+from hypercache.replication._copies.placement import Placement
+from hypercache.replication._copies.rule import Role
+from hypercache.replication._copies.table import OTHER_STORES
+from hypercache.replication.sync._screening import merges_all_writes
+from hypercache.ring import NO_NODE
+from hypercache.slots import SLOTS, slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from hypercache.changes.outbox import Change
+    from hypercache.replication._copies.copies import Copies
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.store import Store
+
+_PAIR: Final = 2
+
+
+class BranchWatch(Sink):
+    """Makes the slots that this node's side of a partition has taken over branches, all at the first write to one of them.
+
+    Two nodes have no majority, so their copies are merged instead.
+
+    Attributes:
+        ended: called when a node that has made branches is no longer cut off.
+    """
+
+    def __init__(self, copies: Copies, replicator: RingReplicator, voters: Callable[[], int]) -> None:
+        self.ended: Listeners[[]] = Listeners()
+        self._copies = copies
+        self._replicator = replicator
+        self._voters = voters
+        self._taken: dict[str, int] = {}  # by entry of `Copies.stores`, the slots that this side has served on its own suspicion
+        self._unmarked: dict[str, bytes] = {}  # the same as flags, as far as they are no branches yet
+        self._has_branched = False
+        copies.changed.subscribe(self._ring_changed)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node serves on its own suspicion in a cluster that can have a majority without it."""
+        ring = self._replicator.ring
+        return ring.view is not ring.committed and bool(ring.view.live | ring.view.syncing) and self._voters() > _PAIR
+
+    def admits(self, store: str, slot: int, node_id: int) -> bool:
+        """Return True if a member serves a slot on this node's side of a partition. The copy here becomes a branch too."""
+        placement = Placement(self._replicator.ring.view, store, self._copies.of(store).placement.count)
+        if not self.is_cut_off or placement.primary(slot) != node_id:
+            return False
+        self._on_write(store, [slot])
+        return self._copies.of(store).table.at(slot).role is Role.BRANCH
+
+    def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
+        """Look for such a write (`Sink`). The replicator sends these changes only at the end of the iteration."""
+        if self._unmarked and store.level == ASYNC and not merges_all_writes(store):
+            self._on_write(store.name, map(slot_of, (*whole, *deadlines)))
+
+    def _on_write(self, store: str, slots: Iterable[int]) -> None:
+        flags = self._unmarked.get(store if store in self._copies.stores else OTHER_STORES)
+        if flags is not None and any(flags[slot] for slot in slots):
+            self._unmarked, self._has_branched = {}, True
+            self._copies.branch(self._taken)
+
+    def _ring_changed(self) -> None:
+        changes = self._replicator.changes
+        if not self.is_cut_off:
+            if self._taken:
+                # A suspended script reports its writes when it ends.
+                self._replicator.progress.wait(lambda: not changes.script_suspended(), self._stop_watching)
+            return
+        was_watching = bool(self._taken)
+        for name, each in self._copies.stores.items():
+            committed = each.placement
+            suspected = Placement(self._replicator.ring.view, name, committed.count)
+            # It also serves its committed slots without waiting for their handover.
+            taken = (suspected.moved_since(committed) | each.unserved) & committed.held & ~suspected.served_by(NO_NODE)
+            self._taken[name] = self._taken.get(name, 0) | taken
+            if unmarked := self._taken[name] & ~each.with_role(Role.BRANCH, Role.PRIMARY):
+                self._unmarked[name] = unmarked.to_bytes(SLOTS)
+        if not was_watching:
+            changes.add(self, received=False)
+
+    def _stop_watching(self) -> None:
+        if self.is_cut_off or not self._taken:
+            return
+        self._replicator.changes.remove(self)
+        has_branched, self._has_branched = self._has_branched, False
+        self._taken, self._unmarked = {}, {}
+        if has_branched:
+            self.ended()

@@ -1,0 +1,418 @@
+"""Keeps the histories of this node's copies up to date: it passes the node's events to the rule (docs/internals/copies.md)."""
+
+from __future__ import annotations
+
+from functools import reduce
+from operator import or_
+from typing import TYPE_CHECKING, Protocol
+
+from twisted.logger import Logger
+
+from hypercache.cluster_state.sharding import is_async
+from hypercache.listeners import Listeners
+from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.replication._copies.epochs import Epochs
+from hypercache.replication._copies.placement import Placement
+from hypercache.replication._copies.reports import Reports
+from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
+from hypercache.replication._copies.store_copies import StoreCopies
+from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES, EncodedCopies, SlotCopies, encode
+from hypercache.slots import flags_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.sync.failover import Failover
+    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.replication.sync.handover import Handover
+    from hypercache.replication.sync.job import SyncJob
+    from hypercache.ring import View
+
+_log = Logger()
+
+
+class CopyFiles(Protocol):
+    """Keeps the histories with the data, so that a node that loses its data or gets older files back loses its claim with them."""
+
+    def saved_copies(self) -> bytes:
+        """Return what was saved with the data that this boot has loaded; empty for nothing."""
+
+    def save_copies(self, encoded: bytes) -> None:
+        """Save the histories after all changes so far."""
+
+
+class Copies:
+    """The histories of this node's copies. All slot sets are bit sets (`hypercache.slots.slots_in`).
+
+    Args:
+        state: returns the applied cluster state.
+        level: the feature level that the data directory records.
+
+    Attributes:
+        stores: the copies by store, or under `OTHER_STORES`. It is empty until the cluster has recorded this boot at level 6.
+        is_settled: whether this node is in sync, and all its copies are attached; always true below the feature level.
+        changed: called after the copies or the ring have changed.
+        elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
+            which no reachable copy had any history.
+        unclean: called with a store and slots whose transactions may be torn, after an election or a merge was logged.
+    """
+
+    def __init__(
+        self,
+        anti_entropy: AntiEntropy,
+        groups: SyncGroups,
+        failover: Failover,
+        *,
+        state: Callable[[], ControlState],
+        boot: int,
+        level: int,
+        clock: IReactorTime,
+    ) -> None:
+        self.stores: dict[str, StoreCopies] = {}
+        self.is_settled = True
+        self.changed: Listeners[[]] = Listeners()
+        self.elected: Listeners[[str, int, int]] = Listeners()
+        self.unclean: Listeners[[str, int]] = Listeners()
+        self.reports = Reports(anti_entropy.replicator, self._encode, clock=clock)
+        self._anti_entropy = anti_entropy
+        self._ring = ring = anti_entropy.replicator.ring
+        self._groups = groups
+        self._failover = failover
+        self._state = state
+        self._boot = boot
+        self._level = level
+        self._files: CopyFiles | None = None
+        self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
+        self._has_queue = self._has_run_without = False
+        self._committed = ring.committed
+        self._stepping_down: dict[int, int | None] = {}  # the members that have left the in-sync ones in order, with their boots
+        self._boots: dict[int, int | None] = {}  # of the members in sync
+        self._failing: dict[int, View] = {}  # `Failover.pending_views`
+        self._agreed = 0  # the last epoch of the latest failover that has ended in agreement
+        self._invalid: dict[SyncJob, int] = {}  # by running job, the slots whose comparison proves nothing
+        self._published: tuple[object, ...] = ()
+        self._encoded = b""
+        self._is_refreshing = self._is_due = self._has_elected = False
+        ring.changed.subscribe(lambda old, new: self.refresh())
+        groups.changed.subscribe(self.refresh)
+        groups.handed_over.subscribe(self._on_handed_over)
+        # The groups begin to serve in their own callback.
+        failover.finished.insert(0, self._on_failover)
+        anti_entropy.completed.subscribe(self._on_compared)
+        self.reports.received.subscribe(self._on_report)
+
+    def load(self, files: CopyFiles, *, has_queue: bool) -> None:
+        """Note the data that the stores have loaded. With ``has_queue``, the data comes from the storage tier's queue."""
+        self._files, self._has_queue = files, has_queue
+        keyspace = self._anti_entropy.keyspace
+        self._unknown = {store.name: store.nonempty_slots() for store in (keyspace.undefined | keyspace.stores).values()}
+
+    # Queries
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether the cluster has the feature level of the rule."""
+        return max(self._level, self._state().feature_level) >= COPY_HISTORIES_LEVEL
+
+    def of(self, store: str) -> StoreCopies:
+        """Return the copies of a store. `stores` must not be empty."""
+        return self.stores.get(store) or self.stores[OTHER_STORES]
+
+    def slots_with(self, store: str, version: int) -> int:
+        """Return the slots of a store whose history here contains a ring version."""
+        return self.of(store).table.where(lambda copy: version in copy.history) if self.stores else 0
+
+    def is_stepping_down(self, node_id: int) -> bool:
+        """Return True if a member is not in sync, but has not failed since it was."""
+        return node_id in self._stepping_down
+
+    def has_failed(self) -> bool:
+        """Return True if this node has been in sync, and has not caught up since."""
+        own = self._state().members.get(self._ring.committed.own_id)
+        return own is not None and bool(own.synced_until)
+
+    def is_branch(self, node_id: int) -> bool:
+        """Return True if a node, which may be this one, is known to have a branch."""
+        if node_id == self._committed.own_id:
+            return not self.is_settled and self.has_branch()
+        report = self.reports.by_node.get(node_id)
+        return report is not None and not report.is_settled and report.copies.has(lambda copy: copy.role is Role.BRANCH)
+
+    def has_branch(self) -> bool:
+        """Return True if one of this node's copies is a branch."""
+        return any(copy.role is Role.BRANCH for each in self.stores.values() for copy in each.table.entries)
+
+    def is_unattached(self) -> bool:
+        """Return True if this node may have writes that the primaries would discard."""
+        return any(each.unattached for each in self.stores.values())
+
+    def is_complete(self) -> bool:
+        """Return True if this node serves all slots whose primary it is. Catch-up covers the others."""
+        return not self.is_enabled or (bool(self.stores) and not any(each.unserved for each in self.stores.values()))
+
+    def must_step_down(self) -> bool:
+        """Return True if this node is the primary of a branch, and another replica is in sync."""
+        is_current = self._ring.view is self._ring.committed and not self._failover.pending
+        return is_current and any(_blocked(each) for each in self.stores.values())
+
+    def unmet(self, group: str) -> int | None:
+        """Return the slots that the stores of a sync group must compare with their primaries; None below the feature level."""
+        if not self.is_enabled:
+            return None
+        return reduce(or_, (each.unattached & each.placement.comparable for _, each in self._of_group(group)), 0)
+
+    def unready(self, group: str, node_id: int) -> int:
+        """Return the slots that it is too early to compare with a member, because that would not attach them."""
+        if not self.is_enabled:
+            return 0
+        report = self.reports.by_node.get(node_id)
+        if not self.stores or report is None or self._ring.view is not self._ring.committed:
+            return ALL_SLOTS
+        found = 0
+        for name, each in self._of_group(group):
+            served = SlotCopies(report.copies.select(name, _is_primary)).where(_is_primary)
+            found |= each.unattached & each.placement.comparable & ~served
+        return found
+
+    def names_of(self, entry: str) -> list[str]:
+        """Return the stores that an entry of `stores` stands for."""
+        return [entry] if entry else [name for name in self._anti_entropy.store_names() if name not in self.stores]
+
+    def _of_group(self, group: str) -> Iterator[tuple[str, StoreCopies]]:
+        wanted = self._groups.of(group)
+        return ((name, each) for name, each in self.stores.items() if self._groups.of(name) is wanted)
+
+    # Events
+
+    def branch(self, slots: dict[str, int]) -> None:
+        """Make the copies of some slots branches, by entry of `stores`. No member gets their changes before it knows that."""
+        for name, some in slots.items():
+            if name in self.stores:
+                self.stores[name].update(some, Copy.branched)
+        self._invalidate(ALL_SLOTS)
+        self.refresh()
+        self.reports.require()
+
+    def on_foreign_change(self, store: str, slot: int) -> None:
+        """Record that a program that is no member writes to a slot here. That write is in no epoch."""
+        copy = self.of(store).table.at(slot) if self.stores else None
+        if copy is not None and not copy.is_attached and UNKNOWN_EPOCH not in copy.open:
+            self.of(store).add_unknown(flags_of((slot,)))
+            self._invalidate(flags_of((slot,)))
+            self.refresh()
+            self.reports.require()
+
+    def _on_failover(self, node_id: int, is_agreed: bool) -> None:
+        view = self._failing.pop(node_id, None)
+        if view is None:
+            return
+        self._agreed = max(self._agreed, view.version) if is_agreed else self._agreed
+        for name, each in self.stores.items():
+            slots = Placement(view, name, each.placement.count).served_by(node_id)
+            if not is_agreed:
+                each.update(slots, Copy.detached)
+                continue
+            each.failed_over(node_id, slots, slots & ~self._in_failover(name, each), self._agreed)
+        self.refresh()
+
+    def _on_handed_over(self, handover: Handover, node_id: int, slots: int) -> None:
+        for name, each in self.stores.items():
+            if self._groups.of(name).handover is handover:
+                each.settle(node_id, slots)
+
+    def _on_compared(self, job: SyncJob) -> None:
+        report, invalid = self.reports.by_node.get(job.node_id), self._invalid.pop(job, 0)
+        if report is None or not job.slots or self._ring.view is not self._ring.committed:
+            return
+        slots, compared = flags_of(job.slots) & ~invalid, set(job.stores)
+        for name, each in self.stores.items():
+            if compared.issuperset(self.names_of(name)):
+                each.compared(job.node_id, report.copies.of(name), slots)
+        self.refresh(is_urgent=False)
+
+    def _on_report(self, node_id: int) -> None:
+        if (report := self.reports.by_node.get(node_id)) is not None:
+            for name, each in self.stores.items():
+                each.primary_reported(report.copies.select(name, _is_primary))
+        self.refresh(is_urgent=False)
+        self._groups.recheck()
+
+    def _invalidate(self, slots: int) -> None:
+        running = (job for jobs in self._anti_entropy.jobs.values() for job in jobs)
+        self._invalid = {job: self._invalid.get(job, 0) | slots for job in running}
+
+    # Following the ring
+
+    def refresh(self, *, is_urgent: bool = True) -> None:
+        """Bring the copies up to date with the cluster state and the handovers, and publish them if they have changed."""
+        self._is_due = True
+        if self._is_refreshing:
+            return
+        self._is_refreshing = True
+        try:
+            while self._is_due:
+                self._is_due = False
+                if self.stores or self._begin():
+                    self._follow_ring()
+                    self._serve()
+                    self._publish(is_urgent=is_urgent)
+        finally:
+            self._is_refreshing = False
+
+    def _begin(self) -> bool:
+        """Begin the histories if the cluster has recorded this boot, and has the feature level. Return whether it has."""
+        state, committed = self._state(), self._ring.committed
+        own = state.members.get(committed.own_id)
+        if own is None or own.boot != self._boot or self._failover.boot_of(own.node_id) != self._boot:
+            return False
+        if state.feature_level < COPY_HISTORIES_LEVEL:
+            self._has_run_without = True
+            return False
+        self._committed, self._boots = committed, {node_id: self._failover.boot_of(node_id) for node_id in committed.live}
+        tables = {OTHER_STORES: SlotCopies(), **self._saved_tables()}
+        self.stores = {name: StoreCopies(table, self._placement(name)) for name, table in tables.items()}
+        self._add_entries()
+        for name, each in self.stores.items():
+            if own.node_id in committed.live:
+                each.begin_in_sync()
+                continue
+            with_data = self._anti_entropy.slots_of if self._has_run_without else lambda name: self._unknown.get(name, 0)
+            unknown = reduce(or_, map(with_data, self.names_of(name)), 0) & each.table.where(lambda copy: not copy.history)
+            # The queue has only writes that this node has made as a primary.
+            epoch = own.synced_until - 1 if self._has_queue and own.synced_until else UNKNOWN_EPOCH
+            each.update(unknown, lambda _, epoch=epoch: Copy(Epochs.of(epoch), is_loaded=True))  # type: ignore[misc]
+        self._unknown = {}
+        for node_id in list(self.reports.by_node):
+            self._on_report(node_id)
+        return True
+
+    def _saved_tables(self) -> dict[str, SlotCopies]:
+        """Return the loaded histories, unless their epochs are those of another cluster, or of one that was restored since."""
+        saved, lineage = b"" if self._files is None else self._files.saved_copies(), self._lineage()
+        if self._has_run_without or not saved.startswith(lineage):
+            return {}
+        copies = EncodedCopies(saved.removeprefix(lineage))
+        if copies.has(lambda copy: copy.history.last > self._committed.version):
+            return {}
+        return {name: table.updated(ALL_SLOTS, Copy.loaded) for name, table in copies.stores().items()}
+
+    def _lineage(self) -> bytes:
+        return self._state().lineage_id.to_bytes(8)
+
+    def _placement(self, name: str) -> Placement:
+        return Placement(self._committed, name, self._state().replicas_of(name))
+
+    def _add_entries(self) -> None:
+        """Give each store with a placement or a sync group of its own an entry, and drop the entries that say nothing more."""
+        state, shared = self._state(), self.stores[OTHER_STORES]
+        named = (name for name in state.stores if is_async(state, name) and state.replicas_of(name) != state.replicas)
+        special = {*named, *self._ring.committed.stores}
+        for name in sorted(special - self.stores.keys()):
+            each = self.stores[name] = StoreCopies(shared.table, self._placement(name))
+            each.owed = dict(shared.owed)
+            each.update(ALL_SLOTS ^ each.placement.held, Copy.detached)
+            each.update(ALL_SLOTS ^ each.placement.owned, Copy.demoted)
+        for name in self.stores.keys() - special - {OTHER_STORES}:
+            is_redundant = self.stores[name].table.entries == shared.table.entries and self._groups.of(name) is self._groups.sharded
+            if is_redundant or not is_async(state, name):
+                del self.stores[name]
+
+    def _follow_ring(self) -> None:
+        self._add_entries()
+        before, after, boot_of = self._committed, self._ring.committed, self._failover.boot_of
+        if after is not before:
+            self._committed = after
+            self._failing |= self._failover.pending_views()
+            if after.version == before.version + 1:
+                self._stepping_down |= {node_id: self._boots.get(node_id) for node_id in before.live - after.live}
+            self._boots = {node_id: boot_of(node_id) for node_id in after.live}
+            for name, each in self.stores.items():
+                self._invalidate(each.ring_changed(self._placement(name)))
+                each.forget(ALL_SLOTS ^ reduce(or_, map(self._anti_entropy.slots_of, self.names_of(name)), 0))
+        self._stepping_down = {
+            node_id: boot for node_id, boot in self._stepping_down.items() if node_id in after.syncing and boot_of(node_id) == boot
+        }
+
+    def _serve(self) -> None:
+        """Serve the slots whose handover or failover has ended. A node that is cut off waits for neither."""
+        if self._ring.view is not self._ring.committed:
+            return
+        for name, each in self.stores.items():
+            if each.unserved:
+                self._check_old_primaries(name, each)
+                self._excuse(name)
+        for name, each in self.stores.items():
+            awaited = self._groups.of(name).handover.awaited
+            slots = 0 if awaited and each.placement.view.unsharded else each.unserved & ~awaited
+            if slots and (slots := slots & ~_blocked(each) & ~self._in_failover(name, each)):
+                self._log_election(name, each, *each.serve(slots))
+
+    def _in_failover(self, name: str, copies: StoreCopies) -> int:
+        count = copies.placement.count
+        return reduce(or_, (Placement(view, name, count).served_by(node_id) for node_id, view in self._failing.items()), 0)
+
+    def _check_old_primaries(self, name: str, copies: StoreCopies) -> None:
+        for node_id in copies.owed.keys() - self._failing.keys():
+            report = self.reports.by_node.get(node_id)
+            if node_id not in self._committed.live and self._failover.has_restarted(node_id):
+                copies.give_up_on(node_id, None)
+            elif report is not None and not report.is_settled:
+                copies.give_up_on(node_id, report.copies.of(name))
+
+    def _excuse(self, group: str) -> None:
+        """Stop waiting for the members whose copies have nothing that counts."""
+        handover, reports = self._groups.of(group).handover, self.reports.by_node
+        for node_id, awaited in handover.by_source().items():
+            report, slots = reports.get(node_id), awaited
+            if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
+                continue
+            for name, each in self._of_group(group):
+                others = [other.copies.of(name) for other in reports.values() if not other.is_settled]
+                slots = each.not_awaited(report.copies.of(name), others, slots)
+            handover.excuse(node_id, slots)
+
+    def _log_election(self, entry: str, copies: StoreCopies, elected: int, empty: int) -> None:
+        if not elected:
+            return
+        self._has_elected = True
+        if copies.placement.has_replicas:
+            _log.warn(
+                "this node serves {count} slots of {stores} although no replica was in sync; other copies are merged by stamp",
+                count=elected.bit_count(),
+                stores=f"store {entry}" if entry else "the sharded stores",
+            )
+        for name in self.names_of(entry):
+            self.unclean(name, elected)
+            self.elected(name, elected, empty)
+
+    def _publish(self, *, is_urgent: bool) -> None:
+        committed = self._committed
+        current = (committed, self._ring.view, *(each.table for each in self.stores.values()))
+        if current == self._published:
+            return
+        self._published, self._encoded = current, b""
+        if self._files is not None:
+            self._files.save_copies(self._lineage() + self._encode())
+        self.is_settled = committed.own_id in committed.live and not self.has_branch() and not self.is_unattached()
+        self.reports.publish(is_settled=self.is_settled, is_news=self._has_elected, is_urgent=is_urgent or self._has_elected)
+        self._has_elected = False
+        self._groups.recheck()
+        self.changed()
+
+    def _encode(self) -> bytes:
+        self._encoded = self._encoded or encode({name: each.table for name, each in self.stores.items()})
+        return self._encoded
+
+
+def _is_primary(copy: Copy) -> bool:
+    return copy.role is Role.PRIMARY
+
+
+def _blocked(copies: StoreCopies) -> int:
+    """Return the branches that this node must not serve although it is their primary, because a replica in sync has the slot."""
+    slots = copies.with_role(Role.BRANCH) & copies.placement.owned
+    return slots and slots & copies.placement.backed_up()

@@ -1,0 +1,249 @@
+"""Applies the rule to the changes that arrive from members (consistency.md, rule 21)."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from twisted.logger import Logger
+
+from hypercache.replication._copies.rule import Role, Verdict, judge
+from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, versions_by_store
+from hypercache.slots import flags_of, hash_tag_of, slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from hypercache.changes.units import Part
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication._copies.branches import BranchWatch
+    from hypercache.replication._copies.copies import Copies
+    from hypercache.replication._copies.relay import Relay
+    from hypercache.replication._copies.reports import Report
+    from hypercache.replication.stream.inbound import InboundStreams
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.replication.sync.failover import Failover
+    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.store import Keyspace, Store
+    from hypercache.wire.messages import ReplicateData
+
+_log = Logger()
+_PAIR: Final = 2
+
+
+class CopyGate:
+    """Screens the changes of the members that are not settled (`hypercache.replication.sync._screening.Gate`).
+
+    Args:
+        is_skewed: returns whether a stamp is too far in the future to be accepted.
+        merges_partitions: whether both sides of a partition may write (``on_partition = "serve"``).
+
+    Attributes:
+        discarded: number of stale writes discarded.
+        merged: number of writes taken from copies that had diverged.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        copies: Copies,
+        *,
+        failover: Failover,
+        groups: SyncGroups,
+        inbound: InboundStreams,
+        branches: BranchWatch,
+        relay: Relay,
+        state: Callable[[], ControlState],
+        is_skewed: Callable[[int], bool],
+        merges_partitions: bool,
+    ) -> None:
+        self.discarded = self.merged = 0
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._ring = replicator.ring
+        self._copies = copies
+        self._reports = copies.reports.by_node
+        self._failover = failover
+        self._groups = groups
+        self._inbound = inbound
+        self._branches = branches
+        self._relay = relay
+        self._state = state
+        self._is_skewed = is_skewed
+        self._merges_partitions = merges_partitions
+        self._logged: set[tuple[int, str]] = set()  # the members and stores whose merge is in the log, until they are settled
+        copies.changed.subscribe(self.screen_all)
+        copies.reports.received.subscribe(self._screen)
+
+    # Members
+
+    def screen_all(self) -> None:
+        """Determine again whose units the compiled core may apply."""
+        for node_id in self._inbound.by_node:
+            self._screen(node_id)
+
+    def _screen(self, node_id: int) -> None:
+        """Keep the compiled core from applying a member's units while they may be refused."""
+        stream = self._inbound.by_node.get(node_id)
+        if stream is None or not self._copies.is_enabled:
+            return
+        stream.screened = node_id not in self._ring.committed.live or self._is_early(node_id) or self._judged(node_id) is not None
+        if self._logged and not stream.screened:
+            self._logged = {each for each in self._logged if each[0] != node_id}
+
+    def is_unannounced(self, link: PeerLink) -> bool:
+        """Return True if this node cannot judge a member's writes yet, and so exchanges no data with it."""
+        has_restarted = link.boot > (self._failover.boot_of(link.node_id) or link.boot)
+        return self._is_early(link.node_id) or (has_restarted and link.node_id in self._ring.committed.live)
+
+    def _is_early(self, node_id: int) -> bool:
+        """Return True if a member's failover is running, or one of the two nodes has yet to learn of its own failure."""
+        committed, report = self._ring.committed, self._reports.get(node_id)
+        if not self._copies.stores or node_id in self._failover.pending:
+            return True
+        if report is not None and report.version > committed.version and not report.is_recipient_in_sync:
+            # Its clients would see the writes of its successor among its own.
+            return committed.own_id in committed.live or self._is_unknowing(node_id)
+        return self._is_unknowing(node_id)
+
+    def _is_unknowing(self, node_id: int) -> bool:
+        is_trusted = node_id in self._ring.committed.live or self._copies.is_stepping_down(node_id)
+        return not is_trusted and self._current_report(node_id) is None
+
+    def _current_report(self, node_id: int) -> Report | None:
+        """Return a member's report, unless it precedes the ring version in which that member ceased to be in sync."""
+        report, member = self._reports.get(node_id), self._state().members.get(node_id)
+        return None if report is None or (member is not None and report.version < member.synced_until) else report
+
+    def _judged(self, node_id: int) -> Report | None:
+        """Return the report by which a member's changes are judged; None if they are all accepted."""
+        report = self._current_report(node_id)
+        return None if report is None or report.is_settled else report
+
+    def on_pull(self, link: PeerLink, version: int | None) -> None:
+        """Do nothing: the reports have the ring versions."""
+
+    def keeps_back(self, store: Store, key: bytes) -> bool:
+        """Return True if this node must not send a key outside a unit, because the receiver could take it for independent.
+
+        The comparison with its primary sends it instead, after the keys that have its name as their tag.
+        """
+        if not self._copies.stores or self._branches.is_cut_off or hash_tag_of(key) or merges_all_writes(store):
+            return False
+        copies, slot = self._copies.of(store.name), slot_of(key)
+        own, report = copies.table.at(slot), self._reports.get(copies.placement.primary(slot))
+        if own.is_attached or report is None:
+            return False
+        is_stale = own.role is Role.BRANCH or not report.copies.of(store.name).at(slot).accepts_writes_of(own)
+        return is_stale and key not in IndependentKeys(store)
+
+    # Changes
+
+    def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
+        """Return False if a unit must be refused."""
+        self._screen(link.node_id)
+        return self._accepts_stream(link, ((message, extension.stamp) for message, extension in parts))
+
+    def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
+        """Return False if a change outside a unit must be refused."""
+        return self._accepts_stream(link, [(message, stamp)])
+
+    def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
+        """Return False if the records of a comparison, given as (key, stamp) pairs, must be refused."""
+        if self.is_unannounced(link):
+            return False
+        report = self._judged(link.node_id)
+        return report is None or self._accepts(link.node_id, report, name, versions, is_own_write=False)
+
+    def _accepts_stream(self, link: PeerLink, changes: Iterable[tuple[ReplicateData, int]]) -> bool:
+        if self.is_unannounced(link):
+            return False
+        node_id, report = link.node_id, self._judged(link.node_id)
+        if report is None:
+            return True
+        by_store = versions_by_store(changes).items()
+        accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
+        return all(accepted)
+
+    def _accepts(
+        self, node_id: int, report: Report, name: str, versions: Iterable[tuple[bytes, int]], *, is_own_write: bool
+    ) -> bool:
+        """Discard the stale ones of some versions. Return False if any remain, so that none may be applied."""
+        store = self._keyspace.by_name(name, create=True)
+        if store is None or merges_all_writes(store):
+            return True
+        later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
+        verdict_in = cache(lambda slot: self._verdict(node_id, report, name, slot, is_own_write=is_own_write))
+        independent, stale, taken, merged = IndependentKeys(store, later), {}, {}, []
+        is_refused = False
+        for key, stamp in later.items():
+            verdict = verdict_in(slot_of(key))
+            if verdict is Verdict.ACCEPT:
+                continue
+            if verdict is Verdict.MERGE:
+                merged.append(key)
+            if verdict is Verdict.MERGE or (self._offers(report, store, key) and key in independent):
+                taken[key] = stamp
+            elif verdict is Verdict.DISCARD and not self._is_skewed(stamp):
+                stale[key] = stamp
+            else:
+                is_refused = True
+        discarded = discard(self._replicator, store, stale, lambda key: self._serves(name, key)) if stale else 0
+        self.discarded += discarded
+        if is_refused or discarded < len(stale):
+            return False
+        if merged:
+            self._log_merge(node_id, name, merged)
+        self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(name, key)})
+        return True
+
+    def _verdict(self, node_id: int, report: Report, name: str, slot: int, *, is_own_write: bool) -> Verdict:
+        """Judge a member's later versions in a slot."""
+        copies, committed = self._copies.of(name), self._ring.committed
+        placement, own, sender = copies.placement, copies.table.at(slot), report.copies.of(name).at(slot)
+        if sender.open.last > committed.version and own.role is Role.PRIMARY:
+            # This node may have been replaced.
+            return Verdict.REFUSE
+        if sender.role is Role.BRANCH:
+            if self._branches.admits(name, slot, node_id):
+                return Verdict.ACCEPT
+        elif node_id == placement.primary(slot) or (sender.is_attached and node_id in committed.live):
+            return Verdict.ACCEPT
+        if not placement.view.holds(slot, placement.count):
+            return Verdict.ACCEPT
+        known = (each.copies.of(name).at(slot) for each in self._reports.values() if not each.is_settled)
+        return judge(own, sender, is_primary=placement.primary(slot) == committed.own_id, is_own_write=is_own_write, known=known)
+
+    def _offers(self, report: Report, store: Store, key: bytes) -> bool:
+        """Return True if a member's version of a key is merged by stamp if the key is independent."""
+        if self._copies.of(store.name).placement.view.exclusive:
+            return False
+        if store.backing is not None:
+            return True
+        # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before it restarted.
+        is_pair = sum(member.may_vote for member in self._state().members.values()) <= _PAIR
+        return self._merges_partitions and (is_pair or not report.copies.of(store.name).at(slot_of(key)).is_loaded)
+
+    def _is_primary(self, name: str, key: bytes) -> bool:
+        return self._copies.of(name).table.at(slot_of(key)).role is Role.PRIMARY
+
+    def _serves(self, name: str, key: bytes) -> bool:
+        """Return True if this node is a key's primary, and has no reason to doubt that."""
+        self._keyspace.before_advance()
+        return (
+            self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding and self._is_primary(name, key)
+        )
+
+    def _log_merge(self, node_id: int, name: str, keys: list[bytes]) -> None:
+        self.merged += len(keys)
+        if (node_id, name) not in self._logged:
+            self._logged.add((node_id, name))
+            _log.warn(
+                "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction "
+                "may be partly overwritten",
+                node=self._state().format_nodes(node_id),
+                store=name,
+            )
+        self._copies.unclean(name, flags_of(map(slot_of, keys)))

@@ -1,0 +1,156 @@
+"""Applies the rule to all slots of a store on one node, without I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.replication._copies.epochs import Epochs
+from hypercache.replication._copies.rule import NO_COPY, UNKNOWN_EPOCH, Copy, Role
+from hypercache.replication._copies.table import ALL_SLOTS, SlotCopies
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from hypercache.replication._copies.placement import Placement
+
+
+class StoreCopies:
+    """This node's copies of a store, in the committed ring. All slot sets are bit sets (`hypercache.slots.slots_in`).
+
+    Attributes:
+        owed: by old primary, the slots that this node is about to serve and for which it lacks that node's last writes.
+    """
+
+    def __init__(self, table: SlotCopies, placement: Placement) -> None:
+        self.table = table
+        self.placement = placement
+        self.owed: dict[int, int] = {}
+
+    def update(self, slots: int, change: Callable[[Copy], Copy]) -> None:
+        """Change the copies of some slots."""
+        self.table = self.table.updated(slots, change)
+
+    def with_role(self, *roles: Role) -> int:
+        """Return the slots whose copies have one of some roles."""
+        return self.table.where(lambda copy: copy.role in roles)
+
+    @property
+    def unattached(self) -> int:
+        """The slots that this node holds, and whose copies are neither the primary's nor follow it."""
+        return self.with_role(Role.DETACHED, Role.BRANCH) & self.placement.held
+
+    @property
+    def unserved(self) -> int:
+        """The slots whose committed primary is this node, and that it does not serve yet."""
+        return self.placement.owned & ~self.with_role(Role.PRIMARY)
+
+    def begin_in_sync(self) -> None:
+        """Begin the history of a node that is in sync, in a new cluster or at a new feature level."""
+        view, count = self.placement.view, self.placement.count
+        self.update(view.has(count), lambda _: Copy(Epochs.of(view.version), role=Role.FOLLOWER))
+
+    def add_unknown(self, slots: int) -> None:
+        """Record writes without a history in the copies that are not attached."""
+        self.update(slots, lambda copy: copy.written_in(UNKNOWN_EPOCH))
+
+    def forget(self, slots: int) -> None:
+        """Forget the histories of those of some empty slots that this node does not hold."""
+        self.update(slots & ~self.placement.held, lambda _: NO_COPY)
+
+    def ring_changed(self, after: Placement) -> int:
+        """Follow a change of the committed ring. Return the slots whose comparisons in progress prove nothing now."""
+        before, self.placement = self.placement, after
+        old, new = before.view, after.view
+        own, moved = new.own_id, after.moved_since(before)
+        if own in new.live:
+            cut = 0
+        elif own not in new.syncing:
+            cut = ALL_SLOTS
+        elif own in old.live:
+            cut = ALL_SLOTS ^ (after.owned & ~moved)
+        else:
+            # It takes no part in a failover.
+            cut = moved | before.served_by(*old.live - new.live)
+        cut |= ALL_SLOTS ^ after.held
+        self.update(cut, Copy.detached)
+        self.update(moved, Copy.demoted)
+        if new.version > old.version:
+            self.update(ALL_SLOTS, lambda copy: copy.advanced(Epochs.of(old.version + 1, new.version)))
+        for node_id in set(old.acting(after.count)) if moved & after.owned else ():
+            self.owed[node_id] = self.owed.get(node_id, 0) | old.served_by((node_id,), after.count) & moved
+        self.owed = {node_id: some for node_id, slots in self.owed.items() if (some := slots & after.owned)}
+        return cut | moved
+
+    def settle(self, node_id: int, slots: int) -> None:
+        """Record that this node has all writes of an old primary in some slots."""
+        if node_id in self.owed:
+            self.owed[node_id] &= ~slots
+
+    def failed_over(self, node_id: int, slots: int, closable: int, epoch: int) -> None:
+        """Record the agreement on a failed primary's last write in its slots, and close the epochs up to one in ``closable``."""
+        self.settle(node_id, slots)
+        # A branch is in sync after a failover only if no other replica has taken part.
+        self.update(
+            slots & self.placement.owned, lambda copy: copy.following(copy, epoch + 1) if copy.role is Role.BRANCH else copy
+        )
+        self.update(closable, lambda copy: copy.agreed(epoch))
+
+    def serve(self, slots: int) -> tuple[int, int]:
+        """Begin to serve some slots. Return those that lack an agreed history, and those of them that have none at all."""
+        version, followed = self.placement.view.version, slots & self.with_role(Role.FOLLOWER)
+        for owed in self.owed.values():
+            followed &= ~owed
+        elected = slots & ~followed
+        empty = elected & self.table.where(lambda copy: not copy.history)
+        self.update(followed, lambda copy: copy.promoted(version))
+        self.update(elected, lambda copy: copy.elected(version))
+        self.owed = {node_id: some for node_id, owed in self.owed.items() if (some := owed & ~slots)}
+        return elected, empty
+
+    def primary_reported(self, primaries: Iterable[tuple[Copy, int]]) -> None:
+        """Learn from a member's report which slots it serves, and with which history."""
+        for primary, slots in primaries:
+
+            def change(copy: Copy, primary: Copy = primary) -> Copy:
+                has_diverged = copy.role is Role.FOLLOWER and not primary.history.includes(copy.open.until(primary.served))
+                return (copy.detached() if has_diverged else copy).written_in(primary.served)
+
+            self.update(slots & self.placement.held, change)
+
+    def compared(self, node_id: int, theirs: SlotCopies, slots: int) -> None:
+        """Record that some slots are equal on this node and on a member with these copies."""
+        placement = self.placement
+        version, is_live = placement.view.version, node_id in placement.view.live
+        followed = slots & self.unattached & placement.served_by(node_id)
+        for other, some in theirs.among(slots & placement.held):
+
+            def follow(copy: Copy, other: Copy = other) -> Copy:
+                return copy if copy.is_attached else copy.following(other, version)
+
+            def merge(copy: Copy, other: Copy = other) -> Copy:
+                return copy if copy.replaces(other) else copy.merged(other)
+
+            if other.role is Role.PRIMARY:
+                self.update(some & followed, follow)
+            elif other.is_attached and is_live:
+                # It has just handed these slots over.
+                self.update(some & self.owed.get(node_id, 0), follow)
+            self.update(some & placement.owned, merge)
+
+    def give_up_on(self, node_id: int, theirs: SlotCopies | None) -> None:
+        """Detach the slots whose old primary has restarted (None) or has become a branch before it could hand them over."""
+        slots = self.owed.get(node_id, 0)
+        if theirs is None:
+            self.update(slots, Copy.detached)
+            return
+        for other, some in theirs.among(slots & theirs.where(lambda copy: copy.role is Role.BRANCH)):
+            self.update(some & self.table.where(lambda copy, other=other: copy.accepts_writes_of(other)), Copy.detached)  # type: ignore[misc]
+
+    def not_awaited(self, theirs: SlotCopies, others: Sequence[SlotCopies], slots: int) -> int:
+        """Return those of some slots that this node can begin to serve without a member. ``others`` are the reachable copies."""
+        found = slots & ~self.placement.owned
+        for own, own_slots in self.table.among(slots & self.unserved):
+            for other, some in theirs.among(own_slots):
+                for third, shared in ((own, some), *(each for table in others for each in table.among(some))):
+                    found |= 0 if own.awaits(other, (third,)) else shared
+        return found

@@ -1,0 +1,119 @@
+"""The copies of all slots on one node, and their encoding for files and messages."""
+
+from __future__ import annotations
+
+import zlib
+from functools import lru_cache, reduce
+from operator import or_
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.errors import MalformedMessageError
+from hypercache.replication._copies.rule import NO_COPY, Copy
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+OTHER_STORES: Final = ""
+"""Stands for the sharded stores with the default number of replicas. They have the same placement, and so the same copies."""
+
+ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
+
+_TO_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
+_FROM_DIGITS: Final = bytes.maketrans(b"01", b"\0\1")
+_BITMAP_BYTES: Final = SLOTS // 8
+_PACKED_MAX_COUNT: Final = 256
+"""Most slot sets outlast a change of the table, so the encodings of this many are cached."""
+
+
+class SlotCopies:
+    """The copy of each slot of a store. It is immutable. Slots with the same history share one entry.
+
+    All slot sets are bit sets (`hypercache.slots.slots_in`).
+    """
+
+    __slots__ = ("_flags", "entries")
+
+    def __init__(self, entries: Iterable[tuple[Copy, int]] = ((NO_COPY, ALL_SLOTS),)) -> None:
+        self.entries: dict[Copy, int] = {}
+        for copy, slots in entries:
+            if slots:
+                self.entries[copy] = self.entries[copy] | slots if copy in self.entries else slots
+        self._flags: list[tuple[Copy, bytes]] = []
+
+    def at(self, slot: int) -> Copy:
+        """Return the copy of a slot."""
+        if not self._flags:
+            self._flags = [(copy, slots.to_bytes(SLOTS)) for copy, slots in self.entries.items()]
+        return next((copy for copy, flags in self._flags if flags[slot]), NO_COPY)
+
+    def where(self, condition: Callable[[Copy], object]) -> int:
+        """Return the slots whose copies meet a condition."""
+        return reduce(or_, (slots for copy, slots in self.entries.items() if condition(copy)), 0)
+
+    def among(self, slots: int) -> Iterator[tuple[Copy, int]]:
+        """Split some slots by their copies."""
+        return ((copy, some) for copy, all_slots in self.entries.items() if (some := all_slots & slots)) if slots else iter(())
+
+    def updated(self, slots: int, change: Callable[[Copy], Copy]) -> SlotCopies:
+        """Return the table after a change of the copies of some slots. It is the same object if nothing changes."""
+        entries, is_changed = [], False
+        for copy, all_slots in self.entries.items() if slots else ():
+            after = change(copy)
+            some = 0 if after == copy else all_slots & slots
+            is_changed |= bool(some)
+            entries += [(copy, all_slots ^ some), (after, some)] if some else [(copy, all_slots)]
+        return SlotCopies(entries) if is_changed else self
+
+
+class EncodedCopies:
+    """The result of `encode`, decoded as far as it is used. Raises MalformedMessageError, as do its methods."""
+
+    def __init__(self, data: bytes) -> None:
+        try:
+            self._stores = msgspec.msgpack.decode(data, type=dict[str, list[tuple[Copy, bytes]]])
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
+        self._decoded: dict[str, SlotCopies] = {}
+
+    def stores(self) -> dict[str, SlotCopies]:
+        """Return all tables by store."""
+        return {name: self.of(name) for name in self._stores}
+
+    def of(self, store: str) -> SlotCopies:
+        """Return the table of a store."""
+        name = store if store in self._stores else OTHER_STORES
+        if name not in self._decoded:
+            self._decoded[name] = SlotCopies(self.select(name, lambda _: True))
+        return self._decoded[name]
+
+    def select(self, store: str, condition: Callable[[Copy], object]) -> list[tuple[Copy, int]]:
+        """Return the entries of a store's table that meet a condition, without decoding the others."""
+        entries = self._stores.get(store) or self._stores.get(OTHER_STORES, [])
+        return [(copy, _unpacked(packed)) for copy, packed in entries if condition(copy)]
+
+    def has(self, condition: Callable[[Copy], object]) -> bool:
+        """Return True if any copy meets a condition."""
+        return any(condition(copy) for entries in self._stores.values() for copy, _ in entries)
+
+
+def encode(tables: Mapping[str, SlotCopies]) -> bytes:
+    """Encode tables by store as MessagePack. Each entry is a copy and the bitmap of its slots, compressed with zlib."""
+    return msgspec.msgpack.encode(
+        {name: [(copy, _packed(slots)) for copy, slots in table.entries.items()] for name, table in tables.items()}
+    )
+
+
+@lru_cache(maxsize=_PACKED_MAX_COUNT)
+def _packed(slots: int) -> bytes:
+    return zlib.compress(int(slots.to_bytes(SLOTS).translate(_TO_DIGITS), 2).to_bytes(_BITMAP_BYTES))
+
+
+def _unpacked(packed: bytes) -> int:
+    try:
+        bitmap = zlib.decompressobj().decompress(packed, _BITMAP_BYTES)
+    except zlib.error as error:
+        raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
+    return int.from_bytes(f"{int.from_bytes(bitmap):0{SLOTS}b}".encode().translate(_FROM_DIGITS))
