@@ -22,10 +22,6 @@ MAXMEMORY_BYTES: Final = 3_000_000
 _INTERVAL_SECONDS: Final = 0.05
 """The mean time between transactions, however long their replies take."""
 
-_GROUPS_COUNT: Final = 3
-_GROUP_SECONDS: Final = 5.0
-"""The mean time for which a group is written."""
-
 _CONNECTIONS_MAX_COUNT: Final = 12
 """Per node. A transaction is skipped if all are busy."""
 
@@ -57,7 +53,7 @@ class CopiesLoad:
         self._random = world.random
         self._is_active = True
         self._clients: dict[Host, list[_Client]] = {}
-        self._groups = [self._new_group() for _ in range(_GROUPS_COUNT)]
+        self._groups = [self._new_group() for _ in range(scenario.groups)]
         self._unreplicated: list[Transaction] = []  # confirmed, and without `replicated_at`
         self._filler_count = 0
 
@@ -95,8 +91,8 @@ class CopiesLoad:
         if not self._is_active:
             return
         rng = self._random
-        if rng.random() < _INTERVAL_SECONDS * _GROUPS_COUNT / _GROUP_SECONDS:
-            self._groups[rng.randrange(_GROUPS_COUNT)] = self._new_group()
+        if rng.random() < 1 / self._scenario.group_transactions:
+            self._groups[rng.randrange(len(self._groups))] = self._new_group()
         client = self._idle_client()
         if client is not None:
             self._send(client, self._draw())

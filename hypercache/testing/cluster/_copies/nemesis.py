@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.cluster_state.state import LogPosition, MemberState
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.slots import SLOTS
 from hypercache.testing.cluster._copies.scenarios import JOINS_MAX_COUNT
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
@@ -68,6 +69,12 @@ class CopiesNemesis(ClusterNemesis):
             # The node that has failed may fail again.
             may_fail = len(outage.culprits) == 1 and not outage.has_plan and not self._is_flapping and self._random.random() < 0.3
             hosts = [host for host in hosts if may_fail and host.number in outage.culprits]
+        if hosts and self._random.random() < 0.5:
+            # Take the primary of a random slot. Otherwise that of an unsharded store would rarely fail.
+            assert hosts[0].node is not None
+            view = hosts[0].node.sharding.ring.committed.of(self._scenario.store)
+            primary = view.primaries_by(self._scenario.replicas)[self._random.randrange(SLOTS)]
+            hosts = [host for host in hosts if host.number == primary] or hosts
         return self._random.choice(hosts) if hosts else None
 
     def _duration(self) -> float:
@@ -77,7 +84,7 @@ class CopiesNemesis(ClusterNemesis):
 
     def _stop(self) -> None:
         victim = self._victim()
-        if victim is not None:
+        if victim is not None and not (self._scenario.singly and self._world.wires.cut):
             self._stop_and_start(victim, self._random.choice((0.05, self._duration())))
 
     def _upgrade(self) -> None:

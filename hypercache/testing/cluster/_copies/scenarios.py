@@ -63,6 +63,8 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     window: int = 200
     # The keys
     types: tuple[str, ...] = TYPES
+    groups: int = 3  # how many groups of keys are written at a time
+    group_transactions: int = 30  # the mean per group. With few, some keys are not overwritten after a fault
     has_plain_names: bool = False  # whether a group has the key ``k`` besides ``{k}`` and ``{k}x``
     large: float = 0.0  # the share of the keys that are replicated as deltas
     removals: tuple[str, ...] = ()  # how transactions remove data: "delete", "expire" and "expire fields"
@@ -134,4 +136,6 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         every=rng.choice((0.5, 1.0) if singly else (1.0, 2.5)),
         singly=singly,
         older_files=rng.choice((0.0, 0.4)),
+        groups=rng.choice((3, 10, 20)),
+        group_transactions=rng.choice((6, 12, 30)),
     )

@@ -6,8 +6,10 @@ Clients send transactions while nodes fail. After the faults, the cluster must s
 
 from __future__ import annotations
 
+import gc
 import sys
 import traceback
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster_state.state import Role
@@ -28,9 +30,10 @@ from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.raft.simulation import Outcome, SimulationError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from hypercache.testing.cluster._copies.transactions import Command, Transaction
+    from hypercache.testing.cluster.node import SimulatedNode
 
 COPIES_SECONDS: Final = 14.0
 
@@ -56,7 +59,36 @@ def simulate_copies(
 
     By default the seed determines the scenario. ``traced`` prints all events.
     """
-    run = _Run(seed, scenario or copies_scenario_of(seed))
+    with _collecting_afterwards():
+        try:
+            return _simulate(_Run(seed, scenario or copies_scenario_of(seed)), seconds, traced=traced)
+        except SimulationError as error:
+            # Its traceback would keep the nodes from being collected.
+            error.__cause__ = error.__context__ = None
+            failure = error.with_traceback(None)
+    raise failure
+
+
+@contextmanager
+def _collecting_afterwards() -> Iterator[None]:
+    """Collect no garbage during a run.
+
+    A node that is killed while it stops leaves a coroutine. Collecting that runs the rest of the shutdown, at a time that the seed
+    does not determine, and fails because the node's timers are gone.
+    """
+    was_enabled, hook = gc.isenabled(), sys.unraisablehook
+    gc.disable()
+    try:
+        yield
+    finally:
+        sys.unraisablehook = lambda _: None
+        gc.collect()
+        sys.unraisablehook = hook
+        if was_enabled:
+            gc.enable()
+
+
+def _simulate(run: _Run, seconds: float, *, traced: bool) -> CopiesOutcome:
     try:
         with run.events.watching_logs(run.operator.violated):
             verdict = run.play(seconds)
@@ -65,14 +97,15 @@ def simulate_copies(
     except Exception as error:
         raise run.failure(seconds, f"{error!r}\n{traceback.format_exc()}", run.events.report()) from error
     finally:
+        run.release()
         if traced:
             sys.stdout.writelines(f"{run.events.named(line)}\n" for line in run.events.events)
     if verdict.violations:
         transaction, violation = verdict.violations[0]
         text = f"{violation}: {transaction}\n{run.whereabouts(transaction)}\n{len(verdict.violations)} violations; {verdict.tally}"
         raise run.failure(seconds, text, run.events.report(transaction.group, transaction.sent_at))
-    log = run.world.log
-    return CopiesOutcome(seed, run.load.answered, log.last, log.term, run.world.wires.carried, run.events.digest, verdict.tally)
+    world, log = run.world, run.world.log
+    return CopiesOutcome(world.seed, run.load.answered, log.last, log.term, world.wires.carried, run.events.digest, verdict.tally)
 
 
 class _Run:
@@ -97,6 +130,14 @@ class _Run:
         self.load = CopiesLoad(world, self._source, scenario, self._outages)
         self._is_copy_partial = False
         self._found: dict[Key, set[int]] = {}
+        self._nodes: list[SimulatedNode | None] = []  # all that have started
+        for each in self._worlds:
+            each.started.subscribe(lambda host: self._nodes.append(host.node))
+
+    def release(self) -> None:
+        """Replace the greenlets that have run scripts. The garbage collector never frees them, nor the cluster that they refer to."""
+        for node in filter(None, self._nodes):
+            node.server.scheduler.clock = node.env.script_clock
 
     def play(self, seconds: float) -> Verdict:
         """Run the workload with faults, repair them, and judge the result. Raises InvariantError if the cluster does not settle."""
