@@ -5,19 +5,20 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet.defer import Deferred, DeferredList, fail, gatherResults
+from twisted.internet.defer import Deferred, DeferredList, ensureDeferred, fail, gatherResults
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.errors import BackendUnavailableError, DeadlineError
+from hypercache.errors import BackendError, BackendUnavailableError, DeadlineError, RequestError
 from hypercache.levels import QUORUM
-from hypercache.limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT
+from hypercache.limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT, STORAGE_WARM_UP_COUNT
 from hypercache.net.outage_log import Outage
 from hypercache.resp.execution.local_run import MUST_WAIT
 from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
 from hypercache.storage_tier.client import StorageClient, first_failure
 from hypercache.storage_tier.loading.missing import missing_keys
+from hypercache.storage_tier.records import StoredRecord, latest
 from hypercache.storage_tier.server.reads import TOO_LARGE
 from hypercache.storage_tier.write_behind.back_pressure import BackPressure
 
@@ -27,9 +28,9 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.storage_tier.records import StoredRecord
     from hypercache.storage_tier.write_behind.service import WriteBehind
     from hypercache.store import Keyspace, Store
+    from hypercache.store.replica import TierRecord
 
     Done = Callable[[str | None], None]
 
@@ -80,6 +81,7 @@ class ReadThrough:
     Args:
         is_complete: returns whether a storage node has a complete copy of a slot.
         is_settled: returns whether the storage nodes have all local records of a store, apart from queued changes.
+        has_nodes: returns whether any storage node is a member of the cluster.
     """
 
     needs: Final = Needs.KEY
@@ -95,8 +97,10 @@ class ReadThrough:
         clock: IReactorTime,
         is_complete: Callable[[int, int], bool] = lambda node_id, slot: True,
         is_settled: Callable[[Store], bool] = lambda store: True,
+        has_nodes: Callable[[], bool] = lambda: True,
     ) -> None:
         self._links = links
+        self._has_nodes = has_nodes
         self._queue = queue
         self._keyspace = keyspace
         self._client = asking
@@ -203,6 +207,37 @@ class ReadThrough:
             return remaining, applied
 
         return waiting.addCallback(request).addCallbacks(apply_pages, first_failure)
+
+    def read_slots(self, store: Store, slots: Sequence[int], done: Callable[[Sequence[TierRecord] | None], None]) -> None:
+        """Implement `hypercache.store.replica.Backing.read_slots` for a store."""
+
+        def on_failure(failure: Failure) -> None:
+            if failure.check(BackendError, RequestError):
+                self._outage.failed(failure.getErrorMessage())
+            else:
+                _log.failure("cannot process the storage tier's response", failure)
+
+        reading = ensureDeferred(self._read_slots(store, slots)).addErrback(on_failure)
+        reading.addCallback(done).addErrback(partial(_log.failure, "cannot refill slots from the storage tier"))
+
+    async def _read_slots(self, store: Store, slots: Sequence[int]) -> list[TierRecord]:
+        """Read slots from all reachable storage nodes, because each may lag behind the others."""
+        if not self._has_nodes():
+            return []
+        links = self._links()
+        if not links or not all(self._is_authoritative({link.node_id for link in links}, slot) for slot in slots):
+            raise BackendUnavailableError("no reachable storage node is known to have complete data")
+        found: list[StoredRecord] = []
+        for link in links:
+            if (floor_request := self._floor_of(link, store)) is not None:
+                await floor_request
+            cursors = [(slot, b"") for slot in slots]
+            while cursors:
+                pages = await self._slow_client.parts(link, store.name, cursors, STORAGE_WARM_UP_COUNT)
+                found += [record for _, records in pages for record in records]
+                cursors = [(slot, cursor) for (slot, _), (cursor, _) in zip(cursors, pages, strict=True) if cursor]
+        self._outage.worked()
+        return [(each.key, each.value, each.deadline, each.stamp) for each in latest(found)]
 
     # Fetching
 

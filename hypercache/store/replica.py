@@ -54,6 +54,9 @@ MS_SHIFT: Final = 80
 Replay = Callable[[bytes, Any, bytes], Any]
 """Runs commands on a key's value, possibly in place. Returns the result, or None if they cannot run."""
 
+TierRecord = tuple[bytes, bytes | None, int, int]
+"""A key, its value or None for a tombstone, its deadline and its stamp."""
+
 
 class Backing(Protocol):
     """The store's interface to its storage tier."""
@@ -70,6 +73,10 @@ class Backing(Protocol):
         During ``done(True)`` none of the keys is evicted, so one that is still missing does not exist. ``done(False)`` means that
         the tier cannot be read or that memory is full.
         """
+        ...
+
+    def read_slots(self, slots: Sequence[int], done: Callable[[Sequence[TierRecord] | None], None]) -> None:
+        """Read all records and tombstones of some slots without applying them. ``done`` gets None if the tier cannot be read."""
         ...
 
 

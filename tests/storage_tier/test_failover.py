@@ -178,6 +178,8 @@ def test_one_of_two_nodes_drains_its_queue_alone(restarts: bool) -> None:
     cluster.kill(2)
     if restarts:
         cluster.kill(1, durable=True)
+        # Its disk must have the entry that added the storage node.
+        cluster.world.hosts[1].applied = cluster.world.log.last
         cluster.start(1)
     cluster.run(15.0)
     cluster.fill()

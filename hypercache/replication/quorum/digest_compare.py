@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import QUORUM_COMPARE_COUNT, QUORUM_SWEEP_SLOTS_COUNT, TAKEOVER_RETRY_SECONDS
+from hypercache.replication.quorum.model import takeover
 from hypercache.replication.quorum.model.takeover import Phase
 from hypercache.replication.quorum.records import digests_of
 from hypercache.replication.quorum.slot_columns import digests_as_bytes, slots_as_bytes, slots_of_bytes
@@ -27,8 +28,7 @@ if TYPE_CHECKING:
 REPAIR: Final = -1
 """Attempt number of a comparison that is not an epoch's probe."""
 
-LEFT_OVER: Final = 1
-"""Synced epoch of data that an operator accepted after a loss. No real epoch is 1, because the first ring predates all stores."""
+LEFT_OVER: Final = takeover.LEFT_OVER
 
 
 class DigestComparer:

@@ -556,7 +556,8 @@ class QuorumStores(Sink):
 
     def stats(self) -> dict[str, Any]:
         """Return the statistics for INFO and the admin port."""
-        totals = {"stores": len(self.stores), "slots": 0, "serving": 0, "lost": 0, "pending": 0, "waiting": 0, "takeovers": 0}
+        names = ("slots", "serving", "lost", "refilling", "pending", "waiting", "takeovers")
+        totals = {"stores": len(self.stores), **dict.fromkeys(names, 0)}
         for store in self.stores.values():
             for name, value in store.stats().items():
                 totals[name] += value

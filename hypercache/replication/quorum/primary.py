@@ -15,13 +15,14 @@ from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import stamp_in
 from hypercache.limits import QUORUM_EXPIRE_COUNT
 from hypercache.listeners import Listeners
+from hypercache.replication.quorum._refill import Refiller
 from hypercache.replication.quorum.digest_compare import DigestComparer
 from hypercache.replication.quorum.epochs import Epochs
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.group_writer import GroupWriter
 from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.model.pending_writes import PendingWrites
-from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Pull, Serve, Settle
+from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Pull, Refill, Serve, Settle
 from hypercache.replication.quorum.records import current_record, rewrite, stamp_of, stamp_of_change
 from hypercache.replication.quorum.replica_sync import ReplicaSyncer
 from hypercache.replication.quorum.takeover_pull import TakeoverPuller
@@ -48,6 +49,7 @@ FORGOTTEN: Final = (
     "CLUSTERDOWN {count} of the {all} replicas of hash slot {slot} have started again and cannot prove that they hold all they "
     "acknowledged. To go on with what is left: HYPERCACHE.STORE RECOVER {store} ACCEPT-LOSS"
 )
+NOT_REFILLED: Final = "CLUSTERDOWN hash slot {slot} must be refilled from the storage tier, which cannot be read now"
 
 
 class QuorumPrimary:
@@ -67,6 +69,7 @@ class QuorumPrimary:
         released: called after held replies have been sent or failed.
         groups: sends the changes in the plain case.
         comparer, puller, syncing: the exchanges with replicas.
+        refiller: reads slots from the storage tier after an accepted loss.
     """
 
     def __init__(self, node: QuorumNode, store: Store, synced: SlotViews, *, outbox_max: int) -> None:
@@ -83,6 +86,7 @@ class QuorumPrimary:
         self.comparer = DigestComparer(self, synced)
         self.puller = TakeoverPuller(self)
         self.syncing = ReplicaSyncer(self)
+        self.refiller = Refiller(self)
         self._node = node
         self._synced = synced
         self._local_acks = LocalAcks(node)
@@ -126,8 +130,11 @@ class QuorumPrimary:
         for slot in slots:
             by_epoch.setdefault(self._synced.epoch_of(slot), []).append(slot)
             self.unserved[slot] = 1
+        has_tier = self.store.backing is not None
         for synced_epoch, some in by_epoch.items():
-            epoch = Epoch(self.own_id, acting, synced_epoch=synced_epoch, until=until, now=self.now(), former=former)
+            epoch = Epoch(
+                self.own_id, acting, synced_epoch=synced_epoch, until=until, now=self.now(), former=former, has_tier=has_tier
+            )
             self.epoch_groups.begin(epoch, some)
             self._tick_at[epoch] = epoch.due
             self._execute(epoch, epoch.start())
@@ -169,6 +176,7 @@ class QuorumPrimary:
         self.comparer = DigestComparer(closed, self._synced)
         self.puller = TakeoverPuller(closed)
         self.syncing = ReplicaSyncer(closed)
+        self.refiller = Refiller(closed)
         self.groups = GroupWriter(closed, self._local_acks)
         self._feeds = {}
 
@@ -205,6 +213,9 @@ class QuorumPrimary:
                 self.comparer.probe(slots, epoch, effect)
             elif isinstance(effect, Pull):
                 self.puller.add(slots, effect)
+                self.schedule_send()
+            elif isinstance(effect, Refill):
+                self.refiller.add(slots)
                 self.schedule_send()
             elif isinstance(effect, Settle):
                 for slot in slots:
@@ -259,16 +270,18 @@ class QuorumPrimary:
         return [slot for epoch, slots in self.epoch_groups.items() if node_id in epoch.acting.nodes for slot in slots]
 
     def unready(self, *, lost: bool) -> int:
-        """Return how many slots block the pending plan. With ``lost``, unserved slots are not counted."""
+        """Return how many slots block the pending plan. With ``lost``, unserved slots count only during a refill."""
         return sum(
             len(slots)
             for epoch, slots in self.epoch_groups.items()
-            if epoch.acting.planned and epoch.ready != epoch.acting.view and (epoch.serves or not lost)
+            if epoch.acting.planned and epoch.ready != epoch.acting.view and (epoch.serves or epoch.needs_refill or not lost)
         )
 
     def refusal(self, slot: int) -> str:
         """Return the error for a slot that needs an operator to recover it, or an empty string if it may be served soon."""
         epoch = self.epochs.get(slot)
+        if epoch is not None and epoch.refill is not None and self.refiller.is_failing:
+            return NOT_REFILLED.format(slot=slot)
         forgotten = epoch.forgotten if epoch is not None else 0
         if epoch is None or not forgotten:
             return ""
@@ -316,6 +329,7 @@ class QuorumPrimary:
         self._local_acks.wait()
         self.comparer.send()
         self.puller.send()
+        self.refiller.send(now)
         try:
             for feed in self._feeds.values():
                 feed.send(now)

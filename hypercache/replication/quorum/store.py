@@ -239,6 +239,7 @@ class QuorumStore:
             "slots": len(primary.epochs),
             "serving": sum(primary.owned),
             "lost": sum(len(slots) for epoch, slots in primary.epoch_groups.items() if epoch.forgotten),
+            "refilling": sum(len(slots) for epoch, slots in primary.epoch_groups.items() if epoch.needs_refill),
             "pending": primary.pending.count,
             "waiting": primary.pending.waiting,
             "takeovers": primary.takeovers,

@@ -77,6 +77,7 @@ class StorageTier:
             clock=reactor,
             is_complete=progress.is_complete,
             is_settled=progress.is_settled,
+            has_nodes=lambda: bool(self._members()),
         )
         rate = settings.replication.rebalance_rate
         # Ensures that every storage node has all records.

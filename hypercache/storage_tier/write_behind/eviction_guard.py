@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from hypercache.storage_tier.read_through import ReadThrough
     from hypercache.storage_tier.write_behind.service import WriteBehind
     from hypercache.store import Store
+    from hypercache.store.replica import TierRecord
 
 
 class StoreBacking:
@@ -54,3 +55,10 @@ class StoreBacking:
             self._queue.later(lambda _: done(False), None)
         else:
             self._read_through.load(self._store, keys, done)
+
+    def read_slots(self, slots: Sequence[int], done: Callable[[Sequence[TierRecord] | None], None]) -> None:
+        """Read all records and tombstones of some slots without applying them. ``done`` gets None if the tier cannot be read."""
+        if self._read_through is None:
+            done(None)
+        else:
+            self._read_through.read_slots(self._store, slots, done)

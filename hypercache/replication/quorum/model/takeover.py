@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from copy import copy
 from enum import IntEnum
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -36,6 +37,9 @@ class Phase(IntEnum):
 SETTLED: Final = (Phase.SETTLING, Phase.SERVING)
 """The phases in which the primary's data defines the epoch."""
 
+LEFT_OVER: Final = 1
+"""Synced epoch of data that an operator accepted after a loss. No real epoch is 1, because the first ring predates all stores."""
+
 
 class Probe(msgspec.Struct, frozen=True):
     """Effect: compare digests with a replica (QuorumCompare).
@@ -64,6 +68,16 @@ class Pull(msgspec.Struct, frozen=True):
     node: int
     synced_epoch: int
     overwrite: bool
+
+
+class Refill(msgspec.Struct, frozen=True):
+    """Effect: read the slot from the storage tier. If `Epoch.refill` is still this effect, apply it and call `Epoch.refilled`.
+
+    Attributes:
+        has_survivor: a replica has kept its data, so the tier adds only unknown keys. Otherwise the later stamp of each key wins.
+    """
+
+    has_survivor: bool
 
 
 class Settle(msgspec.Struct, frozen=True):
@@ -98,7 +112,7 @@ class Ready(msgspec.Struct, frozen=True):
     view: int
 
 
-Effect = Probe | Pull | Settle | Serve | Pause | Confirm | Ready
+Effect = Probe | Pull | Refill | Settle | Serve | Pause | Confirm | Ready
 
 
 class _Response(msgspec.Struct, frozen=True):
@@ -118,12 +132,14 @@ class Epoch:
         now: the current time, in seconds.
         former: the former primary and its epoch, if it can confirm that it has stepped down; otherwise None.
         retry: seconds after which an unanswered request is repeated.
+        has_tier: whether a storage tier has the store's records.
 
     Attributes:
         acting: the slot's primary and replicas.
         quorum: the nodes whose acknowledgements count.
         phase: the current phase.
         ready: the view for which `Ready` was emitted; 0 for none.
+        refill: the refill that this epoch waits for; None if there is none.
         token: an identity token that all forks share (`fork`).
     """
 
@@ -137,12 +153,16 @@ class Epoch:
         now: float,
         former: tuple[int, int] | None = None,
         retry: float = TAKEOVER_RETRY_SECONDS,
+        has_tier: bool = False,
     ) -> None:
         self.acting = acting
         self.quorum = SlotQuorum(acting.active)
         self.phase = Phase.GATHERING
         self.ready = 0
         self.token = object()
+        self.refill: Refill | None = None
+        self._has_tier = has_tier
+        self._planned_refill: Refill | None = None
         self._me = me
         self._synced_epoch = synced_epoch
         self._until = until
@@ -168,6 +188,11 @@ class Epoch:
         count = sum(not response.synced_epoch for response in self._responses.values()) + (not self._synced_epoch)
         return count if 2 * (len(self.acting.active) - count) <= len(self.acting.active) else 0
 
+    @property
+    def needs_refill(self) -> bool:
+        """Whether the slot cannot be served before a `Refill`."""
+        return self._planned_refill is not None
+
     def fork(self) -> Epoch:
         """Return an independent copy, for slots whose state diverges from the others'."""
         other = copy(self)
@@ -185,6 +210,8 @@ class Epoch:
     @property
     def due(self) -> float:
         """The time in seconds before which `tick` has no effect."""
+        if self.refill is not None:
+            return inf
         due = self._requested_at + self._retry
         return min(due, self._until) if self.phase is Phase.WAITING else due
 
@@ -219,6 +246,13 @@ class Epoch:
         self._now = self._requested_at = now
         self._planned_pulls.pop(0)
         return self._pull_next()
+
+    def refilled(self, now: float) -> list[Effect]:
+        """Record that the records requested by `refill` have been applied."""
+        assert self.refill is not None
+        self._now = now
+        self.refill = self._planned_refill = None
+        return self._settle()
 
     def record_synced_epoch(self, node: int, synced_epoch: int) -> list[Effect]:
         """Record a node's synced epoch from any response. Its acknowledgements count while that is this epoch.
@@ -299,6 +333,7 @@ class Epoch:
     def _begin_again(self) -> list[Effect]:
         self.phase = Phase.GATHERING
         self._planned_pulls.clear()
+        self.refill = self._planned_refill = None
         # The responses refer to local data that has changed since.
         self._responses.clear()
         self._attempt += 1
@@ -322,6 +357,11 @@ class Epoch:
             response.synced_epoch == latest and response.equal for response in responses.values()
         )
         self._planned_pulls = [Pull(node, latest, overwrite and not index) for index, node in enumerate(sources)]
+        proven = {
+            node for node in counted if (responses[node].synced_epoch if node in responses else self._synced_epoch) > LEFT_OVER
+        }
+        if self._has_tier and not is_majority(proven, self.acting.active):
+            self._planned_refill = Refill(has_survivor=bool(proven))
         self.phase = Phase.PULLING
         return self._pull_next()
 
@@ -332,6 +372,10 @@ class Epoch:
         return self._settle() if self._now >= self._until else list(self._probes())
 
     def _settle(self) -> list[Effect]:
+        if self._planned_refill is not None:
+            # No replica may get this epoch before the data is complete, or the next primary would not repeat the refill.
+            is_requested, self.refill = self.refill is not None, self._planned_refill
+            return [] if is_requested else [self.refill]
         self.phase = Phase.SETTLING
         self._requested_at = self._now
         return [Settle(), *self._probes()]
