@@ -74,6 +74,26 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
     assert cluster.ask(old, "MGET", *ACCOUNTS) == [b"95", b"100", b"105"]
 
 
+@pytest.mark.parametrize("level", [5, 0])
+@pytest.mark.parametrize("victim", [2, 3])
+def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier(victim: int, level: int) -> None:
+    cluster = TierCluster(3, f"cluster.max_feature_level={level}")
+    key = b"{%s}k" % cluster.key_of(1)
+    assert cluster.ask(1, "SET", key, "old") == b"OK"
+    cluster.drain()
+    cluster.world.log.is_scripted = True
+    cut_off(cluster, victim)
+    cluster.wait(lambda: cluster.node(victim).sharding.ring.suspects)
+    assert cluster.ask(victim, "SET", key, "stale") == b"OK"
+    assert cluster.state.members[victim].is_in_sync
+    cluster.heal()
+    cluster.run(0.5)
+    cluster.world.log.is_scripted = False
+    cluster.run(10.0)
+    recover(cluster)
+    assert set(cluster.ever_stored(key)) == {b"old"}
+
+
 def test_a_silent_replica_holds_the_queue_until_it_is_marked_down() -> None:
     cluster = TierCluster(3)
     key = cluster.key_of(1)

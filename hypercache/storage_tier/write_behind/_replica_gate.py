@@ -15,6 +15,7 @@ from hypercache.slots import slot_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.replication._copies.copies import Copies
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.ring import View
@@ -42,19 +43,23 @@ class ReplicaGate:
             node served a key of a store until then.
     """
 
-    def __init__(self, ring: RingView, serving: Serving, anti_entropy: AntiEntropy, has_caught_up: Callable[[], bool]) -> None:
+    def __init__(
+        self, ring: RingView, serving: Serving, anti_entropy: AntiEntropy, copies: Copies, has_caught_up: Callable[[], bool]
+    ) -> None:
         self.changed: Listeners[[]] = Listeners()
         self.returned: Listeners[[Callable[[Store, bytes], bool]]] = Listeners()
         self.has_returning_members = False  # whether another ring member is not in sync
         self._ring = ring
         self._serving = serving
         self._anti_entropy = anti_entropy
+        self._copies = copies
         self._has_caught_up = has_caught_up
         self._replicator = anti_entropy.replicator
-        self._has_failed = not ring.is_in_sync  # or restarted, since it was last in sync
+        self._has_failed = not ring.is_in_sync  # or restarted, or made a branch, since it was last in sync
         self.standing = self._current_standing()
         ring.committed_changed.subscribe(self._ring_changed)
         serving.changed.subscribe(lambda _: self._update())
+        copies.changed.subscribe(self._update)
 
     def serves(self, store: Store, key: bytes) -> bool:
         """Return whether this node is a key's primary in the committed ring."""
@@ -108,15 +113,18 @@ class ReplicaGate:
             # In a version that this node has skipped, it may have been down.
             is_up = new.own_id in new.syncing and new.version <= old.version + 1 and not self._ring.is_provisional
             self._has_failed |= not is_up
-        elif self._has_failed:
-            self._return(old)
-        self._update()
+        self._update(old)
 
     def _return(self, before: View) -> None:
         self._has_failed = False
         self.returned(partial(self._serves_in, before))
 
-    def _update(self) -> None:
+    def _update(self, previous: View | None = None) -> None:
+        if self._copies.is_branch(self._ring.own_id):
+            # Its writes may be discarded without a failover, even if it only steps down.
+            self._has_failed = True
+        elif self._has_failed and self._ring.is_in_sync:
+            self._return(previous or self._ring.committed)
         committed, before = self._ring.committed, (self.standing, self.has_returning_members)
         self.standing = self._current_standing()
         self.has_returning_members = not committed.live.issuperset(committed.other_nodes())
