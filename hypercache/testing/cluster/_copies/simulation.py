@@ -135,7 +135,7 @@ class _Run:
             each.started.subscribe(lambda host: self._nodes.append(host.node))
 
     def release(self) -> None:
-        """Replace the greenlets that have run scripts. The garbage collector never frees them, nor the cluster that they refer to."""
+        """Replace the greenlets that have run scripts. The garbage collector frees neither them nor their cluster."""
         for node in filter(None, self._nodes):
             node.server.scheduler.clock = node.env.script_clock
 
