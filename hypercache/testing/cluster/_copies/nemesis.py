@@ -69,6 +69,9 @@ class CopiesNemesis(ClusterNemesis):
             # The node that has failed may fail again.
             may_fail = len(outage.culprits) == 1 and not outage.has_plan and not self._is_flapping and self._random.random() < 0.3
             hosts = [host for host in hosts if may_fail and host.number in outage.culprits]
+        if self._world.link.ends and self._random.random() < 0.7:
+            # Take a node that the source is connected to.
+            hosts = [host for host in hosts if any(end.host is host for end in self._world.link.ends)] or hosts
         if hosts and self._random.random() < 0.5:
             # Take the primary of a random slot. Otherwise that of an unsharded store would rarely fail.
             assert hosts[0].node is not None

@@ -7,7 +7,6 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slots_in
-from hypercache.testing.cluster._copies.scenarios import LEVEL_WITHOUT_EPOCHS
 
 if TYPE_CHECKING:
     from hypercache.testing.cluster._copies.scenarios import CopiesScenario
@@ -50,7 +49,6 @@ class Outages:
         self._starts: dict[int, int] = {}  # `Host.starts` of the nodes that were up at the last observation
         self._failed_at: dict[int, list[float]] = {}  # by node, the observations at which it had failed or was out of sync
         self._troubled_at = -inf
-        self._reports_merges = False
         world.started.subscribe(self._watch_merges)
 
     @property
@@ -108,8 +106,7 @@ class Outages:
         world = self._world
         self._troubled_at = world.clock.seconds()
         if self.current is None:
-            level = world.log.state.feature_level if self._reports_merges else LEVEL_WITHOUT_EPOCHS
-            self.all.append(Outage(self._troubled_at, level, set(world.hosts)))
+            self.all.append(Outage(self._troubled_at, world.log.state.feature_level, set(world.hosts)))
         return self.all[-1]
 
     def _is_in_sync(self, host: Host) -> bool:
@@ -134,5 +131,4 @@ class Outages:
         assert host.node is not None
         copies = getattr(host.node.sharding.replication, "copies", None)
         if copies is not None:
-            self._reports_merges = True
             copies.unclean.subscribe(merged)

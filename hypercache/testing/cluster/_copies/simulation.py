@@ -153,8 +153,8 @@ class _Run:
         operator.run(world.random.random() * _AFTERMATH_SECONDS)
         operator.wait(lambda: "" if self.load.target is world else "the standby cannot be promoted")
         self.load.stop()
-        expired_at = world.clock.seconds() + TTL_MAX_MS / 1000 + 2 * scenario.skew if scenario.removals else 0.0
         operator.wait(lambda: "" if self.load.is_idle else "commands have no reply")
+        expired_at = world.clock.seconds() + TTL_MAX_MS / 1000 + 2 * scenario.skew if scenario.removals else 0.0
         operator.await_settled(world)
         operator.wait(self._unready_reason)
         operator.run(expired_at - world.clock.seconds())
@@ -193,17 +193,17 @@ class _Run:
     # The promotion
 
     def _schedule_promotion(self, seconds: float) -> None:
-        """Let the source fail at a random time, or soon after the standby's first fault."""
+        """Let the source fail at a random time, or soon after a node of the standby is cut off or paused."""
         world = self.world
 
         def after_fault() -> None:
-            if self._outages.current is not None:
+            if world.wires.cut or any(host.is_asleep for host in world.hosts.values()):
                 self._nemesis.injected.remove(after_fault)
-                world.clock.schedule(world.random.random() * world.random.choice((0.5, 3.0)), self._lose_source)
+                world.clock.schedule(world.random.uniform(0.1, 2.5), self._lose_source)
 
-        if world.random.random() < 0.7:
+        if world.random.random() < 0.8:
             self._nemesis.injected.subscribe(after_fault)
-        world.clock.schedule(world.random.uniform(0.2, 0.7) * seconds, self._lose_source)
+        world.clock.schedule(world.random.uniform(0.4, 0.8) * seconds, self._lose_source)
 
     def _lose_source(self) -> None:
         if any(host.alive for host in self._source.hosts.values()):

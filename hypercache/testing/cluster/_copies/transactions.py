@@ -172,7 +172,7 @@ class Group:
         anchor = rng.choice(self._anchors)
         keys = [anchor, *rng.sample([key for key in self.keys if key is not anchor], rng.choice((1, 1, 2)))]
         transaction = Transaction(number, self.name, keys)
-        if self._removals and rng.random() < 0.12:
+        if self._removals and rng.random() < 0.25:
             transaction.removal = self._draw_removal()
             transaction.removal.key.removers.append(transaction)
         for key in keys:
