@@ -315,6 +315,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         ),
     )
     server.stats.sections["storage"] = tier.stats
+    tier.backfill.merging.subscribe(sharding.replication.copies.unclean)
     sharding.attach_tier(tier)
     return tier
 

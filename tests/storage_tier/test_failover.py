@@ -207,6 +207,21 @@ def test_one_of_two_nodes_drains_its_queue_alone(restarts: bool) -> None:
     assert cluster.stored(b"key:0") == b"key:0"
 
 
+def test_a_merge_of_two_nodes_through_the_tier_is_reported() -> None:
+    cluster = TierCluster(2)
+    key, merged = cluster.key_of(1), list[str]()
+    assert cluster.ask(1, "SET", key, "old") == b"OK"
+    cluster.drain()
+    cluster.node(2).sharding.replication.copies.unclean.subscribe(lambda store, slots: merged.append(store))
+    cluster.pause(2)
+    cut_off(cluster, 1)
+    assert cluster.ask(1, "SET", key, "new") == b"OK"
+    cluster.drain(1)
+    cluster.resume(2)
+    cluster.run(20.0)
+    assert (cluster.ask(2, "GET", key), merged) == (b"new", ["default"])
+
+
 def test_a_node_that_cannot_catch_up_drains_the_slots_that_it_serves_and_parks_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = TierCluster(3, "storage.queue=2")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"

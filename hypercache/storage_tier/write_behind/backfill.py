@@ -20,6 +20,7 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, RequestError
+from hypercache.levels import QUORUM
 from hypercache.limits import (
     STORAGE_COLLECT_SECONDS,
     STORAGE_COMPARED_COUNT,
@@ -29,10 +30,11 @@ from hypercache.limits import (
     STORAGE_SCANS_COUNT,
     STORAGE_WARM_UP_COUNT,
 )
+from hypercache.listeners import Listeners
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import batch, later
 from hypercache.replication.sync.rate_limit import RateLimit
-from hypercache.slots import SLOTS, slots_in
+from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind.eviction_guard import StoreBacking
 from hypercache.store.replica import is_same_write
@@ -121,6 +123,8 @@ class Backfill:
         self._served: frozenset[int] = frozenset()
         # Incremented whenever slot ownership changes.
         self._generation = 0
+        self._merge_logged_in = -1
+        self.merging: Listeners[[str, int]] = Listeners()  # called with a store and the slots that get later versions from the tier
         self._stopped = False
         self.added = 0  # records queued because a storage node lacked them
 
@@ -278,8 +282,21 @@ class Backfill:
                 # The later versions may be a successor's, and the local ones may be discarded.
                 raise RequestError("this node may have been replaced")
             if newer:
+                if store.level != QUORUM:
+                    self._report_merge(store, newer)
                 await self._read_through.fetch(store, newer)
             await self._pause()
+
+    def _report_merge(self, store: Store, keys: Iterable[bytes]) -> None:
+        """Report that the tier has writes that this node's copy has missed. Log it once per change of ownership."""
+        if self._merge_logged_in != self._generation:
+            self._merge_logged_in = self._generation
+            _log.warn(
+                "the storage tier has later versions of keys of store {store} than this node; they are merged by stamp, so a "
+                "transaction may be partly overwritten",
+                store=store.name,
+            )
+        self.merging(store.name, flags_of(map(slot_of, keys)))
 
     async def _compare_with(self, link: PeerLink, other: PeerLink | None, store: Store, slots: list[int]) -> None:
         """Queue the records that another storage node has and this one lacks."""

@@ -151,7 +151,7 @@ class StorageHost(Machine[SimulatedStorageNode]):
 
 def add_storage_node(world: World) -> StorageHost:
     """Start a new storage node that joins the nodes."""
-    number = min(world.hosts) // IDS_PER_CLUSTER * IDS_PER_CLUSTER + FIRST_STORAGE_NODE + len(world.storage_nodes)
+    number = world.link.worlds.index(world) * IDS_PER_CLUSTER + FIRST_STORAGE_NODE + len(world.storage_nodes)
     host = world.storage_nodes[number] = StorageHost(world, number)
     host.start()
     return host
