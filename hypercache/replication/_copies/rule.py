@@ -82,6 +82,11 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         """Return it once it may get writes of an epoch although it is not attached."""
         return self if self.is_attached else replace(self, open=(self.open | Epochs.of(epoch)).padded())
 
+    def told_by(self, primary: Copy) -> Copy:
+        """Return it after a report of a primary. A follower may have writes that a primary lacks after its election."""
+        has_diverged = self.role is Role.FOLLOWER and not primary.history.includes(self.open.until(primary.served))
+        return (self.detached() if has_diverged else self).written_in(primary.served)
+
     def agreed(self, epoch: int) -> Copy:
         """Return it after the replicas have agreed on the last write of a primary whose last epoch this was."""
         closed = (self.closed | self.open.until(epoch)).trimmed()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.replication._copies.epochs import Epochs
@@ -110,12 +111,7 @@ class StoreCopies:
     def primary_reported(self, primaries: Iterable[tuple[Copy, int]]) -> None:
         """Learn from a member's report which slots it serves, and with which history."""
         for primary, slots in primaries:
-
-            def change(copy: Copy, primary: Copy = primary) -> Copy:
-                has_diverged = copy.role is Role.FOLLOWER and not primary.history.includes(copy.open.until(primary.served))
-                return (copy.detached() if has_diverged else copy).written_in(primary.served)
-
-            self.update(slots & self.placement.held, change)
+            self.update(slots & self.placement.held, partial(Copy.told_by, primary=primary))
 
     def compared(self, node_id: int, theirs: SlotCopies, slots: int) -> None:
         """Record that some slots are equal on this node and on a member with these copies."""
