@@ -253,6 +253,12 @@ REPLICATION: Final = Section(
             _COUNTER,
             "Unreplicated writes of failed primaries that this node discarded.",
         ),
+        MetricSpec(
+            "hypercache_merged_writes",
+            "hypercache_replication_merged_writes",
+            _COUNTER,
+            "Writes that this node merged by stamp from copies that no failover had covered.",
+        ),
         MetricSpec("hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots released to other nodes."),
         MetricSpec(
             "hypercache_slots_taken_over",

@@ -75,6 +75,7 @@ SAMPLE_STATS: dict[str, Any] = {
         "hypercache_unit_fallbacks": 661,
         "hypercache_failover_keys": 662,
         "hypercache_stale_writes": 663,
+        "hypercache_merged_writes": 664,
         "hypercache_slots_dropped": 67,
         "hypercache_slots_taken_over": 68,
         "hypercache_slots_taken_unheard": 69,
