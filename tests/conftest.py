@@ -123,6 +123,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: "process" not in item.keywords and item.path.parent.name not in ("chaos", "testing"))
 
 
+@pytest.fixture(params=[6, pytest.param(5, marks=pytest.mark.deterministic)], ids="level {}".format)
+def feature_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Run a test's simulated clusters with the histories of copies, and at the last feature level without them."""
+    if request.param == 5:
+        monkeypatch.setattr("tests.harness.simulated.SimulatedCluster.common_settings", ["cluster.max_feature_level=5"])
+    return request.param
+
+
 def seeds(count: int, tried: int, *marks: pytest.MarkDecorator) -> list[Any]:
     """Return `tried` seeds: the first `count` have `marks`, and the rest run in `make deterministic`."""
     return [pytest.param(seed, marks=marks if seed < count else pytest.mark.deterministic) for seed in range(tried)]

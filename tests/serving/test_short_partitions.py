@@ -15,7 +15,7 @@ from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
 from hypercache.wire.messages import PartitionRequest
 from tests.harness.simulated import SimulatedCluster
 
-pytestmark = pytest.mark.deterministic
+pytestmark = [pytest.mark.deterministic, pytest.mark.usefixtures("feature_level")]
 
 MAJORITY = [b"majority", b"majority", None]
 MERGED = [b"majority", b"minority", b"minority"]

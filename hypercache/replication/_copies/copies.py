@@ -20,7 +20,7 @@ from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES, Encode
 from hypercache.slots import flags_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -229,6 +229,7 @@ class Copies:
         if report is None or not job.slots or self._ring.view is not self._ring.committed:
             return
         slots, compared = flags_of(job.slots) & ~invalid, set(job.stores)
+        self._split_off(report.copies.names)
         for name, each in self.stores.items():
             if compared.issuperset(self.names_of(name)):
                 each.compared(job.node_id, report.copies.of(name), slots)
@@ -236,6 +237,7 @@ class Copies:
 
     def _on_report(self, node_id: int) -> None:
         if (report := self.reports.by_node.get(node_id)) is not None:
+            self._split_off(report.copies.names)
             for name, each in self.stores.items():
                 each.primary_reported(report.copies.select(name, _is_primary))
         self.refresh(is_urgent=False)
@@ -310,16 +312,20 @@ class Copies:
         """Give each store with a placement or a sync group of its own an entry, and drop the entries that say nothing more."""
         state, shared = self._state(), self.stores[OTHER_STORES]
         named = (name for name in state.stores if is_async(state, name) and state.replicas_of(name) != state.replicas)
-        special = {*named, *self._ring.committed.stores}
-        for name in sorted(special - self.stores.keys()):
+        special = {*named, *self._ring.committed.stores, *self._groups.separate_stores}
+        self._split_off(special)
+        for name in self.stores.keys() - special - {OTHER_STORES}:
+            if self.stores[name].table.entries == shared.table.entries or not is_async(state, name):
+                del self.stores[name]
+
+    def _split_off(self, names: Iterable[str]) -> None:
+        """Give those of some stores an entry that have none. A member has one if their history differs there."""
+        for name in sorted(set(names) - self.stores.keys()) if self.stores else ():
+            shared = self.stores[OTHER_STORES]
             each = self.stores[name] = StoreCopies(shared.table, self._placement(name))
             each.owed = dict(shared.owed)
             each.update(ALL_SLOTS ^ each.placement.held, Copy.detached)
             each.update(ALL_SLOTS ^ each.placement.owned, Copy.demoted)
-        for name in self.stores.keys() - special - {OTHER_STORES}:
-            is_redundant = self.stores[name].table.entries == shared.table.entries and self._groups.of(name) is self._groups.sharded
-            if is_redundant or not is_async(state, name):
-                del self.stores[name]
 
     def _follow_ring(self) -> None:
         self._add_entries()
@@ -371,7 +377,7 @@ class Copies:
             if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
                 continue
             for name, each in self._of_group(group):
-                others = [other.copies.of(name) for other in reports.values() if not other.is_settled]
+                others = [other.copies.of(name) for other in self.reports.reachable()]
                 slots = each.not_awaited(report.copies.of(name), others, slots)
             handover.excuse(node_id, slots)
 

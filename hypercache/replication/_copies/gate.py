@@ -213,7 +213,7 @@ class CopyGate:
             return Verdict.ACCEPT
         if not placement.view.holds(slot, placement.count):
             return Verdict.ACCEPT
-        known = (each.copies.of(name).at(slot) for each in self._reports.values() if not each.is_settled)
+        known = (each.copies.of(name).at(slot) for each in self._copies.reports.reachable())
         return judge(own, sender, is_primary=placement.primary(slot) == committed.own_id, is_own_write=is_own_write, known=known)
 
     def _offers(self, report: Report, store: Store, key: bytes) -> bool:

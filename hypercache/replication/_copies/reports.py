@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.errors import RequestError
-    from hypercache.net.peers.factory import PeerContext
+    from hypercache.net.peers.factory import PeerContext, PeerLink
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.wire import Message
 
@@ -32,6 +32,7 @@ _PROGRESS_SECONDS: Final = 0.05
 class Report(NamedTuple):
     """The latest report of a member."""
 
+    boot: int
     version: int  # its ring version
     is_settled: bool  # it is in sync, and all its copies are attached
     is_recipient_in_sync: bool  # in that ring version
@@ -39,10 +40,10 @@ class Report(NamedTuple):
 
 
 class Reports:
-    """Sends this node's reports, and keeps those of the linked members. ``encoded`` returns this node's copies.
+    """Sends this node's reports, and keeps those of the members. ``encoded`` returns this node's copies.
 
     Attributes:
-        by_node: the latest report over each member's current link.
+        by_node: the latest report of each member's current boot.
         received: called with a member's id after its report has changed or is gone.
     """
 
@@ -59,8 +60,7 @@ class Reports:
         self._sent: dict[int, int] = {}
         self._acknowledged: dict[int, int] = {}
         self._timer: Any = None
-        replicator.met.subscribe(self._on_link)
-        replicator.unlinked.subscribe(self._on_link_lost)
+        replicator.linked.subscribe(self.link_up)
 
     def stop(self) -> None:
         """Send no more reports."""
@@ -91,21 +91,27 @@ class Reports:
     def handle(self, context: PeerContext, message: CopyReport) -> CopyReportResponse:
         """Record a member's report. Raises MalformedMessageError."""
         node_id, copies = context.node_id, EncodedCopies(message.copies)
-        self.by_node[node_id] = Report(message.ring_version, message.is_settled, message.is_recipient_in_sync, copies)
+        self.by_node[node_id] = Report(
+            context.link.boot, message.ring_version, message.is_settled, message.is_recipient_in_sync, copies
+        )
         self.received(node_id)
         if not message.is_settled:
             self._send(node_id)
         return CopyReportResponse()
 
-    def _on_link(self, node_id: int) -> None:
-        self._on_link_lost(node_id)
-        self._send_after(0)
+    def reachable(self) -> list[Report]:
+        """Return the reports of the linked members that are not settled."""
+        return [each for node_id, each in self.by_node.items() if not each.is_settled and self._replicator.link_to(node_id)]
 
-    def _on_link_lost(self, node_id: int) -> None:
+    def link_up(self, link: PeerLink) -> None:
+        """Report over a new link, because the member may have restarted."""
+        node_id = link.node_id
         self._sent.pop(node_id, None)
         self._acknowledged.pop(node_id, None)
-        if self.by_node.pop(node_id, None) is not None:
+        if node_id in self.by_node and self.by_node[node_id].boot != link.boot:
+            del self.by_node[node_id]
             self.received(node_id)
+        self._send_after(0)
 
     def _send_after(self, seconds: float) -> None:
         if self._timer is None or not self._timer.active():

@@ -78,6 +78,11 @@ class EncodedCopies:
             raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
         self._decoded: dict[str, SlotCopies] = {}
 
+    @property
+    def names(self) -> Iterable[str]:
+        """The stores that have a table."""
+        return self._stores.keys()
+
     def stores(self) -> dict[str, SlotCopies]:
         """Return all tables by store."""
         return {name: self.of(name) for name in self._stores}

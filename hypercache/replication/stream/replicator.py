@@ -106,6 +106,7 @@ class RingReplicator(Sink):
     Attributes:
         traced: the changed keys that have a trace.
         met: called with a member's id when it connects, before anything is sent to it.
+        linked: called next, with its link.
         on_sync_needed: called with ``(node_id, known)`` if a member needs a sync. ``known`` is True if the member has not
             restarted, so that only this node knows of the need.
         on_link_lost: called with a member's id when its link is lost.
@@ -139,6 +140,7 @@ class RingReplicator(Sink):
         self.ring = ring
         self.tracer = tracer
         self.met: Listeners[[int]] = Listeners()
+        self.linked: Listeners[[PeerLink]] = Listeners()
         self.on_sync_needed: Listeners[[int, bool]] = Listeners()
         self.on_link_lost: Listeners[[int]] = Listeners()
         self.unlinked: Listeners[[int]] = Listeners()
@@ -240,6 +242,7 @@ class RingReplicator(Sink):
             self.poke()
             return
         self.met(link.node_id)
+        self.linked(link)
         known = self._peers.get(link.node_id)
         peer = known if known is not None and known.feed.extended else self._new_peer(link.node_id, extended=True)
         self._peers[link.node_id] = peer

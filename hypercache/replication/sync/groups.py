@@ -17,7 +17,7 @@ from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -109,6 +109,11 @@ class SyncGroups:
     def of(self, name: str) -> Group:
         """Return a store's group."""
         return self._separate.get(name, self.sharded)
+
+    @property
+    def separate_stores(self) -> Iterable[str]:
+        """The stores that have a group of their own."""
+        return self._separate.keys()
 
     def start(self) -> None:
         """Start catching up."""

@@ -69,7 +69,9 @@ class State(NamedTuple):
     def receiving(self, n, other):
         """Merge another node's writes and floor into a node."""
         floor = max(self.nodes[n].floor, other.floor)
-        return self.with_node(n, writes=frozenset(each for each in self.nodes[n].writes | other.writes if each > floor), floor=floor)
+        return self.with_node(
+            n, writes=frozenset(each for each in self.nodes[n].writes | other.writes if each > floor), floor=floor
+        )
 
 
 def explore(budget):

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from hypercache.replication.sync.failover import Outcome
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 
@@ -89,6 +90,20 @@ def await_in_sync(bank: Bank, *numbers: int) -> None:
 
     bank.wait(lambda: all(map(is_in_sync, numbers)), seconds=40, step=0.05)
     bank.run(1.0)
+
+
+def await_agreement(bank: Bank, failed: int) -> None:
+    """Wait until a node's failover has ended on the running members that are in sync, and is on record where that is kept."""
+
+    def is_agreed() -> bool:
+        state = bank.state
+        live = [number for number in bank.running() if state.members[number].may_be_primary]
+        failovers = [bank.node(number).sharding.replication.failover.failed.get(failed) for number in live]
+        record = state.failovers.get(failed)
+        is_recorded = state.feature_level >= 6 or (record and record.is_agreed and len(record.logged) == len(live))
+        return bool(is_recorded) and all(each and each.outcome is Outcome.IN_SYNC for each in failovers)
+
+    bank.wait(is_agreed, step=0.1)
 
 
 def await_balances(bank: Bank, expected: list[int]) -> None:

@@ -14,9 +14,9 @@ from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
-from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
+from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
-pytestmark = pytest.mark.few_slots
+pytestmark = [pytest.mark.few_slots, pytest.mark.usefixtures("feature_level")]
 
 
 @both
@@ -266,7 +266,7 @@ def test_a_successor_that_was_down_during_the_failover_discards_a_stale_write(sh
     bank.kill(bank.second, durable=True)
     bank.wait(lambda: not bank.state.members[bank.second].is_alive, step=0.1)
     # The primary may have to catch up in that failover. Then it would not be the primary when it fails.
-    bank.wait(lambda: bank.state.failovers[bank.second].is_agreed)
+    await_agreement(bank, bank.second)
     await_in_sync(bank, bank.first, bank.third)
     fail_with_a_stale_write(bank)
     bank.start(bank.second)
@@ -331,7 +331,7 @@ def test_a_log_from_before_the_failover_does_not_discard_the_failed_nodes_writes
     bank.transfer(bank.first, 0, 1, 30)
     bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100])
     hosts[bank.first].die(durable=True)
-    bank.wait(lambda: (record := bank.state.failovers.get(bank.first)) and record.is_agreed, step=0.1)
+    await_agreement(bank, bank.first)
     hosts[bank.third].die()
     hosts[bank.second].start()
     await_in_sync(bank, bank.second)
@@ -347,7 +347,7 @@ def test_an_older_copy_of_a_log_does_not_discard_the_failed_nodes_writes(restart
     bank.transfer(bank.first, 0, 1, 30)
     bank.wait(lambda: bank.balances(bank.second) == bank.balances(bank.third) == [70, 130, 100])
     hosts[bank.first].die(durable=True)
-    bank.wait(lambda: (record := bank.state.failovers.get(bank.first)) and len(record.logged) == 2, step=0.1)
+    await_agreement(bank, bank.first)
     hosts[bank.third].die()
     hosts[bank.second].die(durable=True)
     disk.images, disk.ends = copy

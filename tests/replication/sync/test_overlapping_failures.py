@@ -13,7 +13,7 @@ from hypercache.replication.sync.failover import Outcome
 from hypercache.slots import SLOTS, slot_of
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
-pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots]
+pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.usefixtures("feature_level")]
 
 SLOW_ELECTION = 6.0, 6.1
 
