@@ -95,7 +95,7 @@ class CopiesLoad:
             self._groups[rng.randrange(len(self._groups))] = self._new_group()
         client = self._idle_client()
         if client is not None:
-            self._send(client, self._draw())
+            self._send(client, self._draw(client))
         self._world.clock.schedule(rng.expovariate(1 / _INTERVAL_SECONDS), self._step)
 
     def _idle_client(self) -> _Client | None:
@@ -116,14 +116,16 @@ class CopiesLoad:
         clients.append(_Client(PersistentClient(self.target, host)))
         return clients[-1]
 
-    def _draw(self) -> Transaction:
+    def _draw(self, client: _Client) -> Transaction:
         number = len(self.transactions)
         if self._scenario.merges_independent_keys and self._random.random() < 0.1:
             key = Key(b"independent:%d" % number, self._random.choice(self._scenario.types))
             self.keys.append(key)
             transaction = Transaction(number, str(key), [key], is_independent=True)
         else:
-            transaction = self._random.choice(self._groups).draw(number)
+            # Removals that survive hide evidence, so most are sent to a node that is cut off.
+            is_cut_off = self._outages.is_cut_off(client.connection.machine.number)
+            transaction = self._random.choice(self._groups).draw(number, 0.4 if is_cut_off else 0.06)
         self.transactions.append(transaction)
         return transaction
 

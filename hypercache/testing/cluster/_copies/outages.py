@@ -69,6 +69,13 @@ class Outages:
         """Return whether a node was dead, paused, cut off or out of sync at some time in a period."""
         return any(start - _POLL_SECONDS <= each <= end for each in self._failed_at.get(node, ()))
 
+    def is_cut_off(self, node: int) -> bool:
+        """Return whether a node has a blocked link, and does not reach a majority of the voters."""
+        log = self._world.log
+        if not any(node in pair for pair in self._world.wires.cut):
+            return False
+        return sum(log.reaches(node, voter) for voter in log.state.voters) <= len(log.state.voters) // 2
+
     def observe(self) -> None:
         """Begin, update or end an outage."""
         world, now = self._world, self._world.clock.seconds()
@@ -79,7 +86,7 @@ class Outages:
         self._starts = starts
         down = {host.number for host in hosts if not host.is_running or host.is_stopping or host.number in died}
         behind = {host.number for host in hosts if not self._is_in_sync(host)}
-        for number in down | behind | died | {number for pair in world.wires.cut for number in self._cut_off(pair)}:
+        for number in down | behind | died | set(filter(self.is_cut_off, starts)):
             self._failed_at.setdefault(number, []).append(now)
         if not (down or behind or died or world.wires.cut or world.log.lagging or state.plan or not world.log.leader):
             if self.current is not None and now >= self._troubled_at + _CALM_SECONDS:
@@ -114,13 +121,6 @@ class Outages:
         if member is None or host.node is None or not member.may_be_primary or member.boot != host.identity.boot:
             return False
         return self.current is None or not host.node.sharding.not_ready_reason(has_leader=bool(host.node.control.leader))
-
-    def _cut_off(self, pair: tuple[int, int]) -> list[int]:
-        """Return those ends of a blocked link that do not reach a majority of the voters."""
-        log = self._world.log
-        voters = log.state.voters
-        nodes = [end for end in pair if end in self._world.hosts]
-        return [node for node in nodes if sum(log.reaches(node, voter) for voter in voters) <= len(voters) // 2]
 
     def _watch_merges(self, host: Host) -> None:
         def merged(store: str, slots: int) -> None:

@@ -166,13 +166,13 @@ class Group:
         # A plain key is independent, and may be merged, until a key has its name as a tag.
         self._anchors = [key for key in self.keys if not key.is_volatile and (spans_slots or has_hash_tag(key.name))]
 
-    def draw(self, number: int) -> Transaction:
-        """Return a new transaction."""
+    def draw(self, number: int, removes: float) -> Transaction:
+        """Return a new transaction. ``removes`` is the probability that it also removes data, if the scenario has removals."""
         rng = self._random
         anchor = rng.choice(self._anchors)
         keys = [anchor, *rng.sample([key for key in self.keys if key is not anchor], rng.choice((1, 1, 2)))]
         transaction = Transaction(number, self.name, keys)
-        if self._removals and rng.random() < 0.25:
+        if self._removals and rng.random() < removes:
             transaction.removal = self._draw_removal()
             transaction.removal.key.removers.append(transaction)
         for key in keys:
