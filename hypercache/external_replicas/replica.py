@@ -232,6 +232,10 @@ class Replica(OutputProducer):
         self.on_writable()
 
     def _subscribe(self) -> None:
+        if not self._source.is_current or self._source.lineage != self._lineage:
+            # The slots that an earlier attempt has missed may have come back outdated.
+            self._subscriber, self._failure = None, "this node or its cluster is still starting"
+            return
         # A node walks its whole table after each snapshot that was abandoned. So a retry first goes without them.
         handshake, self._is_probing, self._failure = self.handshake, bool(self._failure), ""
         has_field_ttls = handshake.valkey_version >= _VALKEY_WITH_FIELD_TTLS or "rdb-channel-repl" in handshake.capabilities
