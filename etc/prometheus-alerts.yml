@@ -37,6 +37,12 @@ groups:
         annotations:
           summary: "{{ $value }} slots of quorum stores may have lost writes, and are not served"
           description: "Run HYPERCACHE.STORE RECOVER name ACCEPT-LOSS."
+      - alert: HyperCacheDataLost
+        expr: time() - max by (job, store) (hypercache_store_last_loss_timestamp_seconds) < 3600
+        labels: {severity: critical}
+        annotations:
+          summary: "Slots of store {{ $labels.store }} have lost all their copies, or the latest one"
+          description: "Run hypercache doctor for the number of slots. Restore a backup, promote a standby or load the keys again."
       - alert: HyperCacheMemberDown
         expr: max by (job) (hypercache_members_down) > 0
         for: 2m

@@ -97,6 +97,10 @@ HEALTH_EXPIRY_SECONDS: Final = 14 * 86_400.0
 HEALTH_MEMORY_SHARE: Final = 0.95
 # A reason not to serve that ends by itself, as after a stall or during an election, is only a notice for this long.
 HEALTH_REASON_SECONDS: Final = 3.0
+# A loss of data is a warning at first, and then a notice until it is no longer reported. One more record replaces the oldest.
+LOSS_WARNING_SECONDS: Final = 3600.0
+LOSS_REPORT_SECONDS: Final = 86_400.0
+LOSS_RECORDS_MAX_COUNT: Final = 32
 # A longer request body closes its connection to the admin port.
 ADMIN_BODY_MAX_BYTES: Final = 64 * KIB
 # The dashboard. One more login ends the oldest, and one more concurrent request is refused.

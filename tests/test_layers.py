@@ -22,7 +22,13 @@ PURE = {
 }
 """Packages and modules without I/O, clocks or randomness of their own."""
 IMPURE_MODULES = {"twisted", "zope", "time", "random", "socket", "os", "OpenSSL", "pathlib", "threading", "asyncio"}
-PURE_IMPORTS = {("changes", "wire"), ("raft", "wire"), ("replication", "wire"), ("replication", "changes")}
+PURE_IMPORTS = {
+    ("changes", "wire"),
+    ("raft", "wire"),
+    ("replication", "wire"),
+    ("replication", "changes"),
+    ("cluster_state", "ring"),
+}
 MODULES = sorted((ROOT / "hypercache").rglob("*.py"))
 
 

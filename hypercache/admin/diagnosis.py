@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin._losses import store_list
 from hypercache.admin.health import NOTICE, WARNING, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
@@ -19,7 +19,7 @@ from hypercache.limits import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from hypercache.admin.health import Reason
 
@@ -89,24 +89,12 @@ def _partitions(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
     stores = {name for each in reports for name in each["accepts_writes_alone"]}
     if len(nodes) < 2 or not stores:
         return
-    text = f"both sides of a network partition accept writes to these stores: {_store_list(stores)}"
+    text = f"both sides of a network partition accept writes to these stores: {store_list(stores)}"
     # A node without a report may run release 0.4.0, which refuses no script.
     scripted = stores.intersection(*(serving_of(each).get("refuses_scripts_alone", ()) for each in nodes))
     if scripted:
-        text += f"; in {_store_list(scripted)}, scripts can write only on the side of the majority"
+        text += f"; in {store_list(scripted)}, scripts can write only on the side of the majority"
     yield NOTICE, text, f"{_PARTITION_RISK}. For locks and queues, {_PAIR_ADVICE if len(nodes) == 2 else _ONE_PRIMARY_ADVICE}"
-
-
-def _store_list(names: Iterable[str]) -> str:
-    """List the numbered stores, with ranges such as ``db1 to db15``, and then the named ones."""
-    ordered = sorted(names, key=lambda name: (name != "default", not is_numbered(name), len(name) * is_numbered(name), name))
-
-    def range_of(item: tuple[int, str]) -> int | str:
-        index, name = item
-        return int(name[2:]) - index if name != "default" and is_numbered(name) else name
-
-    ranges = ([name for _, name in group] for _, group in groupby(enumerate(ordered), range_of))
-    return ", ".join(f"{each[0]} to {each[-1]}" if len(each) > 2 else ", ".join(each) for each in ranges)
 
 
 def _unsharded_by_backup(cluster: dict[str, Any]) -> Iterator[Reason]:

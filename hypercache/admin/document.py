@@ -20,6 +20,7 @@ _TITLES: Final = {
     "Links": {"links": Section((metrics.STATES, metrics.UNFINISHED, *metrics.LINKS.metrics))},
     "Clients": {"clients": metrics.CLIENTS, "commands": metrics.COMMANDS},
     "Stores": {"stores": metrics.STORES},
+    "Data losses": {"losses": metrics.LOSSES},
     "Fill leases": {"fill_leases": metrics.FILL_LEASES},
     "Replication": {"replication": metrics.REPLICATION},
     "External replicas": {"external_replicas": metrics.EXTERNAL_REPLICAS},

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin._losses import loss_messages
 from hypercache.admin.external_replicas import external_replicas_of
 from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
 from hypercache.limits import (
@@ -12,6 +14,7 @@ from hypercache.limits import (
     HEALTH_LAG_SECONDS,
     HEALTH_MEMORY_SHARE,
     HEALTH_REASON_SECONDS,
+    LOSS_WARNING_SECONDS,
 )
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
 from hypercache.serving.reasons import CLOCK_AHEAD, CUT_OFF, DUPLICATE, DUPLICATE_MEMBER, ELECTION_OVERDUE, FORKED
@@ -51,7 +54,7 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     """Return the verdict, which the most severe reason determines, and the reasons in order of severity."""
     # A member that is not up often explains the state of the others.
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
-    reasons = list(_cluster_reasons(cluster))
+    reasons = [*_cluster_reasons(cluster), *loss_reasons(members)]
     reasons += reasons_of_members(members, lambda member: [*_member_reasons(member), *_serving_reasons(member)])
     reasons += _unsynced_reasons(cluster, members)
     reasons += _external_replica_reasons(members)
@@ -116,6 +119,17 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
         )
     if len(versions := sorted({report["version"] for report in reports})) > 1:
         yield NOTICE, f"the members run different versions: {', '.join(versions)}", "finish the rolling upgrade"
+
+
+def loss_reasons(members: list[dict[str, Any]]) -> list[Reason]:
+    """Return the losses of data that any member reports."""
+    reasons: dict[str, Reason] = {}
+    for report in filter(None, (member.get("report") for member in members)):
+        for text, advice, at in loss_messages(report.get("losses", {})):
+            is_old = at and report["clock_ms"] / 1000 >= at + LOSS_WARNING_SECONDS
+            when = datetime.fromtimestamp(at, UTC).strftime(" (%Y-%m-%d %H:%M:%S UTC)") if at else ""
+            reasons.setdefault(text, (NOTICE if is_old else WARNING, text + when, advice))
+    return list(reasons.values())
 
 
 def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:

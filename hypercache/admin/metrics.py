@@ -366,6 +366,18 @@ SLOTS: Final = Section(
         ),
     )
 )
+LOSSES: Final = Section(
+    tuple(
+        MetricSpec(key, f"hypercache_store_{name}", _GAUGE, description)
+        for key, name, description in (
+            ("lost_slots", "lost_slots", "Slots that have lost all their copies in the last 24 hours."),
+            ("outdated_slots", "outdated_slots", "Other slots that were served from an empty or older copy in that time."),
+            ("lost_at", "last_loss_timestamp_seconds", "Unix time of the latest of those events; 0 if there is none."),
+            ("awaiting_slots", "awaiting_slots", "Slots that may lack writes which only a node that is down has."),
+        )
+    ),
+    "store",
+)
 LAG: Final = Section(
     (
         MetricSpec(
@@ -455,6 +467,7 @@ REMOTES: Final = Section(
 SECTIONS: Final = {
     "cluster": CLUSTER,
     "slots": SLOTS,
+    "losses": LOSSES,
     "lag": LAG,
     "memory": MEMORY,
     "persistence": PERSISTENCE,

@@ -10,6 +10,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from hypercache.admin.health import loss_reasons
 from hypercache.admin.remotes import remotes_of
 from hypercache.cli.admin_client import AdminPort, admin_options, names_of
 from hypercache.cli.migration_tables import migration_tables
@@ -140,7 +141,11 @@ def health_lines(report: dict[str, Any]) -> list[Text]:
     health = report.get("health")
     if health is None:
         return []
-    reasons = [Text(f"  {each['text']}", _HEALTH_STYLES.get(each["severity"], "")) for each in health["reasons"]]
+    losses, reasons = {text for _, text, _ in loss_reasons(report["members"])}, []
+    for each in health["reasons"]:
+        reasons.append(Text(f"  {each['text']}", _HEALTH_STYLES.get(each["severity"], "")))
+        if each["text"] in losses:
+            reasons.append(Text(f"    {each['advice']}"))
     return [Text.assemble("health: ", (health["verdict"], _HEALTH_STYLES.get(health["verdict"], ""))), *reasons]
 
 

@@ -49,6 +49,7 @@ from hypercache.cluster_state.commands import (
     RecordUse,
     RemoveMember,
     ReportAnySlot,
+    ReportKeys,
     ReportPlugins,
     ReportUnsaved,
     SetAnchor,
@@ -84,7 +85,7 @@ def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Ap
     effect = remotes.standby_refusal(state, command) or _RULES[type(command)](state, command, index, when_ms)
     applied = _versioned(state, effect, index)
     after = failovers.track(state, former_rings.track(state, rings.track_sync(state, applied.state), command), command)
-    return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms))
+    return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms, index))
 
 
 def apply_encoded(state: ControlState, data: bytes, index: int, when_ms: int) -> Applied:
@@ -133,7 +134,9 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     ReportUnsaved: lambda state, command, index, when_ms: members.report_unsaved(state, command),
     SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
     CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
-    AcceptLoss: lambda state, command, index, when_ms: definitions.accept_loss(state, command, index),
+    AcceptLoss: lambda state, command, index, when_ms: (
+        losses.dismiss(state, command) or definitions.accept_loss(state, command, index)
+    ),
     EmptyStore: lambda state, command, index, when_ms: definitions.empty_store(state, command, index),
     DropStore: lambda state, command, index, when_ms: definitions.drop_store(state, command),
     SetSharding: lambda state, command, index, when_ms: sharding.set_sharding(state, command),
@@ -154,4 +157,5 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     EndPlan: lambda state, command, index, when_ms: rings.end_plan(state, command),
     ForgetRings: lambda state, command, index, when_ms: former_rings.forget(state, command),
     ReportAnySlot: lambda state, command, index, when_ms: former_rings.report_any_slot(state, command),
+    ReportKeys: lambda state, command, index, when_ms: losses.report_keys(state, command),
 }

@@ -7,7 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from hypercache.cluster_state.entries import EntryKind, with_blank_header
-from hypercache.cluster_state.state import Definitions, LogPosition, MemberState, NodeKind, Remote, Sharding, Use
+from hypercache.cluster_state.state import Definitions, LogPosition, Loss, MemberState, NodeKind, Remote, Sharding, Use
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MAX_NODES_COUNT, REPLICAS_COUNT, VNODES_COUNT
 from hypercache.scripting.libraries import Library
@@ -95,6 +95,8 @@ class MemberLevel(_Command, frozen=True):
     # The ring members that it may not have been able to copy from. The state can show a member as in sync that has restarted.
     unconfirmed: tuple[int, ...] = ()
     version: int = 0  # the ring version in which it has found itself in sync; 0 for any
+    findings: tuple[Loss, ...] = ()  # what the history of its slots lacks; from feature level 6 on
+    was_empty: bool = False  # whether this boot has started without any copy; likewise
 
 
 class ConfirmFailover(_Command, frozen=True):
@@ -181,7 +183,10 @@ class MapDatabase(_Command, frozen=True):
 
 
 class AcceptLoss(_Command, frozen=True):
-    """Accept the surviving data of a quorum store as complete, when too few replicas can prove what they hold (rule 3)."""
+    """Accept the surviving data of a quorum store as complete, when too few replicas can prove what they hold (rule 3).
+
+    For an ``async`` store, it ends the report of a loss.
+    """
 
     name: str
 
@@ -299,6 +304,12 @@ class ReportAnySlot(_Command, frozen=True):
     node_id: int
 
 
+class ReportKeys(_Command, frozen=True):
+    """Record that some stores have held keys, so that their losses are reported (`hypercache.cluster_state.losses`)."""
+
+    stores: tuple[str, ...]
+
+
 Command = (
     AddMember
     | AcceptLoss
@@ -332,6 +343,7 @@ Command = (
     | EndPlan
     | ForgetRings
     | ReportAnySlot
+    | ReportKeys
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

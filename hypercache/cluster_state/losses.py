@@ -1,7 +1,7 @@
-"""Counts the events in which all copies of a slot may have been lost (docs/internals/control-plane.md).
+"""Records the slots that have lost their copies, to protect the copies outside the cluster (docs/internals/control-plane.md).
 
-A copy outside the cluster must not be overwritten after such an event. Like `hypercache.cluster_state.failovers`, the rules do not
-follow each slot. An *outage* is a state in which the ring members that are down or have restarted could hold all copies of one.
+There are three sources. A member reports what it has found in the history of its slots when it gets in sync
+(`hypercache.cluster_state._loss_findings`). A plan can end without any holder of a slot. And an operator can accept a loss.
 """
 
 from __future__ import annotations
@@ -12,97 +12,239 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
-from hypercache.cluster_state.commands import AcceptLoss, BeginPlan, MemberLevel
-from hypercache.cluster_state.failovers import in_sync
-from hypercache.cluster_state.plans import target_of
-from hypercache.cluster_state.state import Absence, Level, MemberState
+from hypercache.cluster_state import _estimated_losses
+from hypercache.cluster_state._holders import from_bitmap, sources_among, to_bitmap
+from hypercache.cluster_state._loss_findings import lost_by_plan
+from hypercache.cluster_state.commands import AcceptLoss, EndPlan, MemberLevel
+from hypercache.cluster_state.effects import Effect
+from hypercache.cluster_state.remotes import covers
+from hypercache.cluster_state.sharding import is_async, is_numbered
+from hypercache.cluster_state.state import Absence, Loss, LossKind
+from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS
+from hypercache.releases import COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from hypercache.cluster_state.commands import Command
+    from hypercache.cluster_state.commands import Command, ReportKeys
     from hypercache.cluster_state.state import ControlState
+    from hypercache.ring import View
 
 LOSSES_LEVEL: Final = 5
 """The feature level from which losses are counted. Members of earlier releases would not apply the rules."""
 
 
+# Queries
+
+
 def lineage_of(state: ControlState) -> bytes:
-    """Return 8 bytes that identify a cluster and its count of losses. From `LOSSES_LEVEL` on, all members agree on them."""
-    return xxhash.xxh64_digest(msgspec.msgpack.encode((state.cluster_id, state.lineage_id or state.history, state.data_losses)))
+    """Return 8 bytes that identify a cluster and the losses of its databases. From `LOSSES_LEVEL` on, all members agree on them."""
+    losses = state.data_losses - state.unmapped_losses
+    return xxhash.xxh64_digest(msgspec.msgpack.encode((state.cluster_id, state.lineage_id or state.history, losses)))
 
 
 def is_lineage_settled(state: ControlState) -> bool:
-    """Return False while a member that is back from an outage has yet to report whether it still has its data."""
-    members = (state.members.get(node_id) for node_id, absence in state.absences.items() if absence.in_outage)
-    return all(each is None or each.is_in_sync or each.gone or each.state is MemberState.DOWN for each in members)
+    """Return False while a member that is back from an outage has yet to report whether it still has its data, in any store."""
+    return _estimated_losses.is_settled(state) and not any(_is_back(state, each.holder) for each in state.awaited_copies)
+
+
+def are_losses_counted(state: ControlState, view: View, stores: Collection[str]) -> bool:
+    """Return False while a running member has yet to report whether some stores have lost data. ``view`` is the committed one."""
+    if not state.absences:
+        return True
+    if state.feature_level >= COPY_HISTORIES_LEVEL:
+        if any(not view.syncing.isdisjoint(view.of(name).acting(state.replicas_of(name))) for name in stores):
+            return False
+        if any(_is_back(state, each.holder) and any(name in stores for name in each.stores) for each in state.awaited_copies):
+            return False
+    return _estimated_losses.is_settled(state)
+
+
+def are_losses_estimated(state: ControlState, node_id: int) -> bool:
+    """Return True if a member that is out of sync cannot use the history of its slots, because its absence began below level 6."""
+    return node_id not in state.absences or not state.absences[node_id].index
 
 
 def unconfirmed_sources(state: ControlState, running: Iterable[tuple[int, int]]) -> tuple[int, ...]:
     """Return `MemberLevel.unconfirmed` for a node that knows these members and boots to be running."""
-    confirmed = _sources_among(state, running)
+    confirmed = sources_among(state, running)
     return tuple(each.node_id for each in state.ring if each.node_id not in confirmed)
 
 
-def track(before: ControlState, after: ControlState, command: Command, when_ms: int) -> ControlState:
-    """Return the state after a command with its count of losses and its absences updated."""
+def _is_back(state: ControlState, node_id: int) -> bool:
+    member = state.members.get(node_id)
+    return member is not None and member.is_alive and not member.is_in_sync
+
+
+def _is_database(state: ControlState, name: str) -> bool:
+    """Return True if a database number selects a store, so that external replicas copy it."""
+    if is_numbered(name):
+        return (0 if name == "default" else int(name[2:])) not in state.databases
+    return name in state.databases.values()
+
+
+# State transitions
+
+
+def report_keys(state: ControlState, command: ReportKeys) -> Effect:
+    """Record that some stores have held keys."""
+    used = tuple(sorted({*state.used_stores, *(name for name in command.stores if is_async(state, name))}))
+    return Effect(state if used == state.used_stores else replace(state, used_stores=used))
+
+
+def dismiss(state: ControlState, command: AcceptLoss) -> Effect | None:
+    """Stop reporting the losses of an ``async`` store; None if it has none. Its copies outside the cluster stay protected."""
+    if not any(command.name in each.reported for each in state.losses):
+        return None
+    losses = (replace(each, reported=tuple(name for name in each.reported if name != command.name)) for each in state.losses)
+    return Effect(replace(state, losses=tuple(losses)))
+
+
+def track(before: ControlState, after: ControlState, command: Command, when_ms: int, index: int = 0) -> ControlState:
+    """Return the state after the command of an entry, with its losses and its absences updated."""
     if after.feature_level < LOSSES_LEVEL:
         return after
     if before.feature_level < LOSSES_LEVEL:
         members = sorted((each.node_id, each.address) for each in after.members.values())
-        return replace(after, lineage_id=xxhash.xxh64_intdigest(msgspec.msgpack.encode((when_ms, members))) or 1)
+        after = replace(after, lineage_id=xxhash.xxh64_intdigest(msgspec.msgpack.encode((when_ms, members))) or 1)
+    if before.feature_level < COPY_HISTORIES_LEVEL <= after.feature_level:
+        return replace(after, absences=_absences(after, after, 0))
+    if before.feature_level < LOSSES_LEVEL:
+        return after
+    if before.stores.keys() - after.stores.keys():
+        after = _without_dropped_stores(after)
     if after.ring_version == before.ring_version:
         return after
-    ring = {each.node_id for each in before.ring}
-    are = in_sync(after)
-    # The members that have just got in sync, each with the first boot whose data it has.
-    returned = {node_id: after.members[node_id].boot for node_id in ring & (are - in_sync(before))}
-    absent = ring - _sources_among(before, ((each.node_id, each.boot) for each in after.members.values() if each.is_alive))
-    if isinstance(command, MemberLevel) and command.level and command.node_id in ring:
-        returned[command.node_id] = command.data_since or command.boot
-        absent |= ring.intersection(command.unconfirmed)
-    is_outage = _may_hold_all_copies(before, absent)
-    absences = dict(before.absences)
-    for node_id in (ring - are) | returned.keys():
-        absences[node_id] = _absence(before, after, command, node_id)
-    for node_id in absent if is_outage else ():
-        absences[node_id] = replace(_absence(before, after, command, node_id), in_outage=True)
-    is_lost = (
-        any(absences[node_id].in_outage and since > absences[node_id].boot for node_id, since in returned.items())
-        or (is_outage and after.ring != before.ring)
-        or isinstance(command, AcceptLoss)
+    if after.feature_level < COPY_HISTORIES_LEVEL:
+        return _estimated_losses.track(before, after, command)
+    absences = _absences(before, after, index)
+    if any(not each.index for each in before.absences.values()):
+        after = _estimated_losses.track(before, after, command)
+        outage = {each.node_id for each in after.absences.values() if each.in_outage}
+        absences = {node_id: replace(each, in_outage=node_id in outage) for node_id, each in absences.items()}
+    return replace(_with_losses(before, after, command, when_ms, index), absences=absences)
+
+
+def _absences(before: ControlState, after: ControlState, index: int) -> dict[int, Absence]:
+    """Return the records of the ring members that are down or out of sync after an entry."""
+    ring, absences = [each.node_id for each in after.ring], {}
+    present = {node_id for node_id, each in after.members.items() if each.is_alive and each.is_in_sync}
+    for node_id in (each for each in ring if each not in present):
+        old, new = before.members.get(node_id), after.members.get(node_id)
+        boot = 0 if old is None else old.synced_boot
+        absence = before.absences.get(node_id) or Absence(node_id, boot, False, index, after.ring_version, tuple(ring))
+        absence = replace(absence, witnesses=tuple(each for each in absence.witnesses if each in present))
+        if old is None or new is None or new.since_index != old.since_index:
+            # A node that is admitted again may reuse boot numbers.
+            absence = replace(absence, boot=0)
+        if not absence.left_index and (new is None or not new.is_alive or new.boot == absence.boot):
+            absence = replace(absence, left_index=index)
+        absences[node_id] = absence
+    return absences
+
+
+def _with_losses(before: ControlState, state: ControlState, command: Command, when_ms: int, index: int) -> ControlState:
+    """Record what a change of the ring version has found, and drop the records that have ended."""
+    if isinstance(command, AcceptLoss):
+        return _counted(state, (command.name,))
+    found: list[tuple[Loss, int]] = []  # each with the index from which an earlier record of its slots is of the same event
+    awaited = list(state.awaited_copies)
+    if isinstance(command, MemberLevel) and command.level:
+        since = before.absences[command.node_id].index if command.node_id in before.absences else index
+        found += [(each, since) for each in command.findings if not each.holder]
+        gone, awaited = _after_return(awaited, command)
+        found += [(each, since) for each in gone]
+        # A holder that counts as in sync has at most restarted.
+        new = (each for each in command.findings if each.holder)
+        awaited += [
+            each if each.holder in before.absences else replace(each, kind=LossKind.UNCHECKED, slots=b"", is_empty=False)
+            for each in new
+        ]
+    if isinstance(command, EndPlan):
+        found += [(each, index) for each in lost_by_plan(before, state)]
+    for each in awaited:
+        if each.kind is LossKind.BEHIND and not state.in_ring(each.holder) and each.holder in before.absences:
+            found.append((Loss(LossKind.PARTIAL, each.stores, each.slots), before.absences[each.holder].index))
+    state = replace(
+        state,
+        losses=tuple(each for each in state.losses if when_ms < each.when_ms + LOSS_REPORT_SECONDS * 1000),
+        awaited_copies=_joined(each for each in awaited if state.in_ring(each.holder)),
     )
-    remaining = {each.node_id for each in after.ring} - returned.keys()
-    kept = {
-        node_id: replace(each, in_outage=False) if is_lost else each for node_id, each in absences.items() if node_id in remaining
-    }
-    return replace(after, data_losses=after.data_losses + is_lost, absences=kept)
+    stores = {name for each, since in found for name in each.stores if is_async(state, name) and _is_new(state, name, each, since)}
+    for each, since in found:
+        state = _recorded(state, replace(each, index=index, when_ms=when_ms), since)
+    return _counted(state, stores) if stores else state
 
 
-def _sources_among(state: ControlState, running: Iterable[tuple[int, int]]) -> set[int]:
-    """Return those of some members and boots that have their data. One that has only stepped down still fills other copies."""
-    boots = {(each.node_id, each.boot) for each in state.members.values() if each.is_alive}.intersection(running)
-    stepped_down = {(each.node_id, each.boot) for each in state.absences.values()}
-    return {node_id for node_id, boot in boots if state.members[node_id].may_be_primary or (node_id, boot) in stepped_down}
+def _after_return(awaited: list[Loss], report: MemberLevel) -> tuple[list[Loss], list[Loss]]:
+    """Return the slots whose last awaited holder has turned out to be empty too, and the records of the other holders."""
+    others, gone = [each for each in awaited if each.holder != report.node_id], []
+    if not report.was_empty:
+        has_filled = any(each.is_empty and each.holder == report.node_id for each in awaited)
+        return [], [replace(each, is_empty=False) for each in others] if has_filled else others
+    for own in (each for each in awaited if each.holder == report.node_id and each.is_empty):
+        slots = from_bitmap(own.slots)
+        for each in others:
+            if each.is_empty and not set(each.stores).isdisjoint(own.stores):
+                slots &= ~from_bitmap(each.slots)
+        gone += [Loss(LossKind.TOTAL, own.stores, to_bitmap(slots))] if slots else []
+    return gone, others
 
 
-def _absence(before: ControlState, after: ControlState, command: Command, node_id: int) -> Absence:
-    """Return the record of a ring member that is out of sync, or has just returned."""
-    old, new = before.members.get(node_id), after.members.get(node_id)
-    absence = before.absences.get(node_id) or Absence(node_id, 0 if old is None else old.synced_boot)
-    if old is None or new is None or new.since_index != old.since_index:
-        # A node that is admitted again may reuse boot numbers.
-        return replace(absence, boot=0)
-    if isinstance(command, BeginPlan) and not new.is_alive and all(each.node_id != node_id for each in target_of(after) or ()):
-        # The others have run without it for `raft.out_after`, or it is being removed.
-        return Absence(node_id, 0)
-    return absence
+def _joined(awaited: Iterable[Loss]) -> tuple[Loss, ...]:
+    """Merge the records that differ only in their slots."""
+    slots: dict[Loss, int] = {}
+    for each in awaited:
+        key = replace(each, slots=b"")
+        slots[key] = slots.get(key, 0) | from_bitmap(each.slots)
+    return tuple(replace(key, slots=to_bitmap(some)) if some else key for key, some in slots.items())
 
 
-def _may_hold_all_copies(state: ControlState, nodes: Collection[int]) -> bool:
-    """Return True if some ring members may be all the replicas of a slot, in the store that has the fewest."""
-    stores = (name for name, store in state.stores.items() if store.level is not Level.RAFT)
-    copies = min(len(state.ring), state.replicas, *map(state.replicas_of, stores))
-    # Each zone has a copy before any has a second.
-    zones = min(copies, len({each.zone for each in state.ring}))
-    return len(nodes) >= copies and len({each.zone for each in state.ring if each.node_id in nodes}) >= zones
+def _is_new(state: ControlState, name: str, loss: Loss, since: int) -> bool:
+    """Return False if the slots of a store were all recorded after an entry. Each of their holders reports the same event."""
+    slots = from_bitmap(loss.slots)
+    for each in state.losses:
+        if each.index > since and name in each.stores:
+            slots &= ~from_bitmap(each.slots)
+    return bool(slots)
+
+
+def _recorded(state: ControlState, loss: Loss, since: int) -> ControlState:
+    """Add a loss to the record of the same event, or as a new one."""
+    earlier = [each for each in state.losses if each.index > since]
+    # The first record of an event says which stores had held keys before it.
+    known = {name for each in earlier for name in each.stores if not _is_new(state, name, loss, since)}
+    silent = known.difference(*(each.reported for each in earlier))
+    loss = replace(loss, reported=tuple(name for name in loss.stores if name in state.used_stores and name not in silent))
+    same = next(
+        (each for each in earlier if (each.kind, each.stores, each.reported) == (loss.kind, loss.stores, loss.reported)), None
+    )
+    if same is None:
+        return replace(state, losses=(*state.losses, loss)[-LOSS_RECORDS_MAX_COUNT:])
+    merged = replace(same, slots=to_bitmap(from_bitmap(same.slots) | from_bitmap(loss.slots)), when_ms=loss.when_ms)
+    return replace(state, losses=tuple(merged if each is same else each for each in state.losses))
+
+
+def _counted(state: ControlState, stores: Collection[str]) -> ControlState:
+    """Count a loss in some stores. It does not count for the standbys and the external replicas that copy none of them."""
+    unrelated = dict(state.unrelated_losses)
+    for remote in state.remotes.values():
+        if not any(covers(state, remote, name) for name in stores):
+            unrelated[remote.name] = unrelated.get(remote.name, 0) + 1
+    unmapped = state.unmapped_losses + (not any(_is_database(state, name) for name in stores))
+    return replace(state, data_losses=state.data_losses + 1, unrelated_losses=unrelated, unmapped_losses=unmapped)
+
+
+def _without_dropped_stores(state: ControlState) -> ControlState:
+    """Forget the stores that no longer exist, so that a later store of the same name starts without a record."""
+
+    def existing(names: Iterable[str]) -> tuple[str, ...]:
+        return tuple(name for name in names if is_async(state, name))
+
+    def kept(records: Iterable[Loss]) -> tuple[Loss, ...]:
+        changed = (replace(each, stores=existing(each.stores), reported=existing(each.reported)) for each in records)
+        return tuple(each for each in changed if each.stores)
+
+    return replace(
+        state, used_stores=existing(state.used_stores), losses=kept(state.losses), awaited_copies=kept(state.awaited_copies)
+    )

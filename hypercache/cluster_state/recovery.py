@@ -48,4 +48,5 @@ def recovered_state(state: ControlState, survivor: int, *, index: int, history: 
         data_losses=state.data_losses + counts_losses,
         lineage_id=history if counts_losses else 0,
         absences={},
+        awaited_copies=(),
     )

@@ -20,7 +20,7 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.definitions import is_store_name
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.sharding import is_numbered, mode_of, sharding_of
-from hypercache.cluster_state.state import Definitions, Level, Role, Sharding, StoreSharding, Use
+from hypercache.cluster_state.state import Definitions, Level, LossKind, Role, Sharding, StoreSharding, Use
 from hypercache.limits import REMOTES_MAX_COUNT, STORES_MAX_COUNT
 from hypercache.scripting.libraries import duplicate_function
 
@@ -79,6 +79,17 @@ def standby_of(state: ControlState, besides: str = "") -> Remote | None:
     return next((each for name, each in sorted(state.remotes.items()) if each.role is Role.STANDBY and name != besides), None)
 
 
+def losses_of(state: ControlState, remote: Remote) -> int:
+    """Return a count that increases when a store of a pair may have lost all copies of a slot."""
+    return state.data_losses - state.unrelated_losses.get(remote.name, 0)
+
+
+def missing_holder(state: ControlState, is_copied: Callable[[str], bool]) -> int:
+    """Return a member that is down, and may have later writes to some stores than the cluster serves; 0 if there is none."""
+    awaited = (each.holder for each in state.awaited_copies if each.kind is LossKind.BEHIND and any(map(is_copied, each.stores)))
+    return next((node_id for node_id in awaited if node_id not in state.members or not state.members[node_id].is_alive), 0)
+
+
 def hold_reason(state: ControlState, remote: Remote) -> str:
     """Return why no changes may be copied until an operator acts; empty if they may."""
     if remote.is_diverged:
@@ -87,9 +98,12 @@ def hold_reason(state: ControlState, remote: Remote) -> str:
         return ""
     if (other := standby_of(state)) is not None:
         return f"the source is now the standby of remote '{other.name}'; promote the source back, or remove this remote"
-    if remote.losses != state.data_losses:
+    if remote.losses != losses_of(state, remote):
         advice = "to keep the standby's copies, run PROMOTE with FORCE there; to delete them, run RESUME"
         return f"the source may have lost all copies of some keys; {advice}"
+    if node_id := missing_holder(state, lambda name: covers(state, remote, name)):
+        advice = "start it; or, to keep the standby's copies, run PROMOTE with FORCE there"
+        return f"{state.name_of(node_id)} is down, and may have the only current copy of some keys at the source; {advice}"
     return ""
 
 
@@ -185,7 +199,8 @@ def change(state: ControlState, command: ChangeRemote) -> Effect:
         if reason := _conflict(command.expected, command.remote, remotes):
             return refused(state, Code.INVALID, reason)
         remotes[command.name] = command.remote
-    return Effect(replace(state, remotes=remotes))
+    unrelated = {name: count for name, count in state.unrelated_losses.items() if name in remotes}
+    return Effect(replace(state, remotes=remotes, unrelated_losses=unrelated))
 
 
 def _conflict(old: Remote | None, new: Remote, others: dict[str, Remote]) -> str:

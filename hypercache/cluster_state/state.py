@@ -248,6 +248,38 @@ class Absence(msgspec.Struct, frozen=True):
     node_id: int
     boot: int  # the boot in which it was last in sync; 0 if the data of that boot is outdated
     in_outage: bool = False  # whether it was absent in an outage, and so may have had the most recent copy of a slot
+    # The other fields are from feature level 6 on.
+    index: int = 0  # the entry that began it; 0 if that was below the level
+    version: int = 0  # the ring version of that entry. Unlike `Member.synced_until`, it outlasts a new admission
+    witnesses: tuple[int, ...] = ()  # the ring members that have been in sync ever since
+    left_index: int = 0  # the entry that marked it down, or in which it stepped down; 0 if it has only restarted
+
+
+class LossKind(StrEnum):
+    """What is known about the copies of some slots."""
+
+    TOTAL = "total"
+    """No copy is left."""
+    PARTIAL = "partial"
+    """They were served from an empty or older copy, while the holder of the latest one was down or had lost it."""
+    BEHIND = "behind"
+    """They are served without the copy of a holder that may have later writes."""
+    UNCHECKED = "unchecked"
+    """A holder that failed together with the others has yet to report whether it still has its data."""
+
+
+class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Slots of ``async`` stores that have lost data, or may have (`hypercache.cluster_state.losses`)."""
+
+    kind: LossKind
+    stores: tuple[str, ...]
+    slots: bytes = b""  # one bit per slot; empty for `LossKind.UNCHECKED`
+    holder: int = 0  # the member that is awaited
+    is_empty: bool = False  # whether the holders that are not awaited had no copy at all
+    # `LossKind.TOTAL` and `LossKind.PARTIAL` have these fields instead.
+    index: int = 0  # the entry that first recorded it
+    when_ms: int = 0  # the Unix time of its last report
+    reported: tuple[str, ...] = ()  # the stores that had held keys, until an operator accepts their loss
 
 
 class PluginMetadata(msgspec.Struct, frozen=True):
@@ -276,7 +308,7 @@ class Remote(msgspec.Struct, frozen=True):
     stores: tuple[str, ...] = ()  # the stores of the pair; empty for all that can be copied
     advertised: tuple[str, ...] = ()  # the addresses that the other cluster has last reported
     epoch: int = 1  # increases with each promotion
-    # `ControlState.data_losses` when the data was last known to be whole. With more losses, a source is held.
+    # `hypercache.cluster_state.remotes.losses_of` when the data was last known to be whole. With more losses, a source is held.
     losses: int = 0
     peer_losses: int | None = None  # the same for the other cluster, if both had equal data when this epoch began
     # A source increases it periodically, and its standby copies it. A source with a lower one was restored from older files.
@@ -338,6 +370,12 @@ class ControlState(msgspec.Struct, frozen=True):
     former_rings: tuple[FormerRing, ...] = ()  # oldest first; none below feature level 5
     any_slot_takers: tuple[int, ...] = ()  # the members whose current boots apply the changes of non-members, sorted
     past_failovers: Mapping[int, PastFailover] = {}  # by the id of the failed node; none below feature level 5
+    # These five are empty below feature level 6.
+    used_stores: tuple[str, ...] = ()  # the ``async`` stores that have held a key, sorted
+    losses: tuple[Loss, ...] = ()  # oldest first
+    awaited_copies: tuple[Loss, ...] = ()  # each until its holder is in sync or has left the ring
+    unrelated_losses: Mapping[str, int] = {}  # by remote, how many of `data_losses` concerned none of its stores
+    unmapped_losses: int = 0  # how many of them concerned no store that a database number selects
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -418,6 +456,11 @@ class _Stored(msgspec.Struct, frozen=True):
     former_rings: tuple[FormerRing, ...] = ()
     any_slot_takers: tuple[int, ...] = ()
     past_failovers: tuple[PastFailover, ...] = ()
+    used_stores: tuple[str, ...] = ()
+    losses: tuple[Loss, ...] = ()
+    awaited_copies: tuple[Loss, ...] = ()
+    unrelated_losses: tuple[tuple[str, int], ...] = ()
+    unmapped_losses: int = 0
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -454,6 +497,11 @@ def encode_state(state: ControlState) -> bytes:
             former_rings=state.former_rings,
             any_slot_takers=state.any_slot_takers,
             past_failovers=tuple(state.past_failovers[node_id] for node_id in sorted(state.past_failovers)),
+            used_stores=state.used_stores,
+            losses=state.losses,
+            awaited_copies=state.awaited_copies,
+            unrelated_losses=tuple(sorted(state.unrelated_losses.items())),
+            unmapped_losses=state.unmapped_losses,
         )
     )
 
@@ -495,4 +543,9 @@ def decode_state(data: bytes) -> ControlState:
         former_rings=stored.former_rings,
         any_slot_takers=stored.any_slot_takers,
         past_failovers={each.node_id: each for each in stored.past_failovers},
+        used_stores=stored.used_stores,
+        losses=stored.losses,
+        awaited_copies=stored.awaited_copies,
+        unrelated_losses=dict(stored.unrelated_losses),
+        unmapped_losses=stored.unmapped_losses,
     )

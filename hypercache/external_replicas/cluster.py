@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from hypercache.cluster_state.losses import is_lineage_settled, lineage_of
+from hypercache.cluster_state.losses import are_losses_counted, lineage_of
+from hypercache.cluster_state.remotes import missing_holder
 from hypercache.limits import STORES_MAX_COUNT
 from hypercache.replication.outbound.messages import Subscription
 from hypercache.replication.outbound.subscriber import Subscriber
@@ -50,14 +51,17 @@ class ClusterSource:
 
     @property
     def lineage(self) -> bytes:
-        """Differs between clusters, and changes when one may have lost all copies of a slot."""
+        """Differs between clusters, and changes when one may have lost all copies of a slot of a database."""
         return lineage_of(self._state())
 
     @property
     def is_current(self) -> bool:
-        """Whether the cluster state knows this boot of the node, and has counted the losses of an outage."""
-        view = self._ring.committed
-        return view.own_id in view.live | view.syncing and not self._ring.is_provisional and is_lineage_settled(self._state())
+        """Whether the cluster state knows this boot of the node, and that no database is served from an outdated copy."""
+        view, state, (names, logged) = self._ring.committed, self._state(), self.databases()
+        if view.own_id not in view.live | view.syncing or self._ring.is_provisional:
+            return False
+        stores = set(names).difference(name for name, _ in logged)
+        return are_losses_counted(state, view, stores) and not missing_holder(state, stores.__contains__)
 
     @property
     def is_importing(self) -> bool:

@@ -19,7 +19,7 @@ from twisted.logger import Logger
 
 from hypercache import limits
 from hypercache.cluster_state.commands import CopyFromRemote
-from hypercache.cluster_state.remotes import as_source, as_standby, copy_definitions, definitions_of, hold_reason
+from hypercache.cluster_state.remotes import as_source, as_standby, copy_definitions, definitions_of, hold_reason, losses_of
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
 from hypercache.remote.local_cluster import require_pair
@@ -250,7 +250,7 @@ class Exchanger:
     async def _record(self, remote: Remote, summary: Summary) -> None:
         """Keep the time in the cluster state, for a standby that restarts after its source has gone."""
         complete_ms, losses = summary.complete_ms - int(limits.REMOTE_UNSYNCED_SECONDS * 1000), summary.standby_losses
-        if losses != self._cluster.state().data_losses or losses is None:
+        if losses != losses_of(self._cluster.state(), remote) or losses is None:
             return
 
         def recorded(current: Remote | None) -> Remote | None:

@@ -8,7 +8,8 @@ import msgspec
 from twisted.internet.defer import Deferred, DeferredList, fail, maybeDeferred
 
 from hypercache.cluster_state.commands import ChangeRemote, Code, decode_outcome, proposal
-from hypercache.cluster_state.losses import is_lineage_settled
+from hypercache.cluster_state.losses import are_losses_counted
+from hypercache.cluster_state.remotes import covered_stores
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, RemoteError
 from hypercache.limits import REMOTE_FORWARD_WINDOW_BYTES, REMOTE_POLL_SECONDS
 from hypercache.remote.channel import Channel
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.gateway import Log
     from hypercache.remote.messages import InternalRequest, Standing
     from hypercache.replication.outbound.placement import Placement
+    from hypercache.ring import View
 
 
 class LocalCluster:
@@ -53,6 +55,7 @@ class LocalCluster:
         self._serve = serve
         self._wall = wall
         self._channels: dict[int, Channel] = {}
+        self._checked: tuple[ControlState, View, bool] | None = None  # the inputs and the result of `are_losses_counted`
 
     def now_ms(self) -> int:
         """Return the Unix time."""
@@ -60,9 +63,16 @@ class LocalCluster:
 
     @property
     def is_current(self) -> bool:
-        """Whether this node is in sync and in touch with the majority, and the losses of an outage have been counted."""
+        """Whether this node is in sync and in touch with the majority, and the losses of the copied stores have been counted."""
         ring = self.ring
-        return self.placement.is_in_sync and not (ring.is_provisional or ring.suspects) and is_lineage_settled(self.state())
+        return self.placement.is_in_sync and not (ring.is_provisional or ring.suspects) and self._are_losses_counted()
+
+    def _are_losses_counted(self) -> bool:
+        state, view = self.state(), self.ring.committed
+        if self._checked is None or self._checked[0] is not state or self._checked[1] is not view:
+            stores = {name for each in state.remotes.values() for name in covered_stores(state, each, self.keyspace.databases)}
+            self._checked = state, view, are_losses_counted(state, view, stores)
+        return self._checked[2]
 
     # Members
 

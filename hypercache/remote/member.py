@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import make_stamp
-from hypercache.cluster_state.remotes import covered_stores, covers, hold_reason, write_refusals
+from hypercache.cluster_state.remotes import covered_stores, covers, hold_reason, losses_of, write_refusals
 from hypercache.cluster_state.state import ControlState, Role
 from hypercache.limits import REMOTE_OFFLINE_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.remote.messages import NodeReport, Summary
@@ -206,7 +206,7 @@ class RemoteMember:
 
     def complete_ms(self, remote: Remote) -> int:
         """Return the latest Unix time up to which the standby is known to have all writes; 0 if there is none."""
-        received, losses = self._received.get(remote.pair_id), self._state.data_losses
+        received, losses = self._received.get(remote.pair_id), losses_of(self._state, remote)
         timed = None if received is None else received.timed
         if remote.role is Role.SOURCE:
             return 0 if timed is None else timed.complete_ms

@@ -5,11 +5,14 @@ Slots are `hypercache.slots.numbered`. A stamp is `STAMP_BYTES` bytes, because M
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from hypercache.cluster_state.state import Definitions, Role
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 STAMP_BYTES: Final = 16
 HASH_BYTES: Final = 8
@@ -77,6 +80,7 @@ class Unit(_Tagged, frozen=True):
     sections: list[Section] = []
     is_partial: bool = False  # whether it may have half a transaction
     checkpoint: int = 0  # `Remote.checkpoint`, in the first unit
+    known: Incarnation | None = None  # in the first unit: that of the sender's previous session
 
 
 class Part(_Tagged, frozen=True):
@@ -105,9 +109,19 @@ class Incarnation(msgspec.Struct, frozen=True):
     losses: int
     boots: dict[int, int]  # of the ring's members; 0 for those that are down or not in sync
     replicas: int  # the fewest copies of a key
+    placement: int = 0  # a hash of the ring and the layout; 0 from release 0.5.0
+    # The stores with a slot of which no copy has been in sync ever since `Unit.known`. The log of another may lack its last second.
+    interrupted: tuple[str, ...] | None = None
+
+    def stores_lost_since(self, then: Incarnation, stores: Iterable[str]) -> list[str]:
+        """Return those of some stores that may lack records which the standby has acknowledged."""
+        if self.interrupted is None:
+            return list(stores) if self.may_have_lost_since(then) else []
+        has_lost = self.ring_version < then.ring_version or self.losses != then.losses
+        return [name for name in stores if has_lost or name in self.interrupted]
 
     def may_have_lost_since(self, then: Incarnation) -> bool:
-        """Return True unless some copy of each key has been in sync throughout. The log of another may lack its last second."""
+        """Estimate that for all stores, by counting nodes. It is needed only while a standby may run release 0.5.0."""
         absent = sum(not boot for boot in then.boots.values())
         gone = sum(boot not in (0, self.boots.get(node_id, boot)) for node_id, boot in then.boots.items())
         is_restored = self.ring_version < then.ring_version
@@ -144,7 +158,7 @@ class Summary(msgspec.Struct):
     stores: dict[str, StoreProgress] = {}
     complete_ms: int = 0  # the standby has all writes up to this Unix time; 0 if that is not known now
     is_covered: bool = False  # of all nodes: whether each slot has a primary that has reported
-    standby_losses: int | None = None  # its `ControlState.data_losses` then; None for a node without slots
+    standby_losses: int | None = None  # its `hypercache.cluster_state.remotes.losses_of` then; None for a node without slots
 
 
 class Poll(_Tagged, frozen=True):

@@ -12,7 +12,15 @@ from twisted.internet.defer import ensureDeferred
 
 from hypercache.cluster_state.commands import CopyFromRemote
 from hypercache.cluster_state.losses import LOSSES_LEVEL
-from hypercache.cluster_state.remotes import NO_CHAINS, copy_definitions, covered_stores, definitions_of, obstacle, standby_of
+from hypercache.cluster_state.remotes import (
+    NO_CHAINS,
+    copy_definitions,
+    covered_stores,
+    definitions_of,
+    losses_of,
+    obstacle,
+    standby_of,
+)
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.cluster_state.state import Remote, Role
 from hypercache.errors import ConfigurationError, RemoteError
@@ -62,7 +70,7 @@ class Pairing:
         definitions = definitions_of(state, remote, databases)
         request = Enlist(standing_of(remote), selected, definitions, own_addresses, tuple(sorted(state.members)), databases)
         await self._ask(remote, request, REMOTE_SILENCE_SECONDS)
-        await cluster.update(name, partial(_added, replace(remote, losses=state.data_losses)))
+        await cluster.update(name, partial(_added, replace(remote, losses=losses_of(state, remote))))
 
     async def _readdress(self, wanted: Remote) -> None:
         known = self._cluster.remote(wanted.name)
@@ -176,7 +184,7 @@ class Pairing:
         if (other := standby_of(state, besides=remote.name)) is not None:
             raise RemoteError(f"one cluster is also the standby of remote '{other.name}'; {NO_CHAINS}")
         if remote.role is Role.SOURCE:
-            return replace(remote, losses=state.data_losses)
+            return replace(remote, losses=losses_of(state, remote))
         return replace(remote, is_diverged=False, checkpoint=0, resumes=remote.resumes + 1)
 
     async def remove(self, name: str) -> None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
 
-from hypercache.cluster_state.remotes import as_source, as_standby, definitions_of, hold_reason, standby_of
+from hypercache.cluster_state.remotes import as_source, as_standby, definitions_of, hold_reason, losses_of, standby_of
 from hypercache.cluster_state.state import MemberState, Role
 from hypercache.errors import RemoteError
 from hypercache.limits import FEED_INTERVAL_SECONDS, REMOTE_DIAL_SECONDS, REMOTE_PROMOTE_SECONDS
@@ -73,7 +73,7 @@ class Promotions:
             except RemoteError as error:
                 raise RemoteError(f"the source is out of reach ({error}); {_UNCHANGED}. If it is lost, use FORCE") from None
             seconds = deadline - cluster.clock.seconds()
-            request = StepDown(standing_of(remote), cluster.state().data_losses, seconds, cluster.now_ms())
+            request = StepDown(standing_of(remote), losses_of(cluster.state(), remote), seconds, cluster.now_ms())
             try:
                 reply: Exchanged = await connection.ask(remote, request, seconds + REMOTE_DIAL_SECONDS)
             except RemoteError as error:
@@ -99,7 +99,7 @@ class Promotions:
             current = require_pair(current, remote.pair_id)
             if (current.role, current.epoch) != (remote.role, remote.epoch):
                 raise RemoteError("the roles have changed meanwhile; HYPERCACHE.REMOTE STATUS shows them")
-            return as_source(current, current.epoch + 1, cluster.state().data_losses)
+            return as_source(current, current.epoch + 1, losses_of(cluster.state(), current))
 
         await cluster.update(name, promoted)
         # A copy may have begun after the last summary. No further unit is applied now.

@@ -116,7 +116,9 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     control = cluster.consensus.control
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
     control.is_indexing = server.store_plugins.is_indexing
-    maintenance.tick.subscribe(cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain)
+    maintenance.tick.subscribe(
+        cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain, data.sharding.losses.maintain
+    )
     has_log_requests = cluster.consensus.gateway.is_busy
     drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
     services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance), drain)
@@ -251,7 +253,12 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
         cluster.port,
         consensus.control,
         persistence=data.persistence.stats,
-        sections={"quorum": data.sharding.quorum.stats, "plugins": env.stopwatch.stats, "paths": paths.stats},
+        sections={
+            "quorum": data.sharding.quorum.stats,
+            "plugins": env.stopwatch.stats,
+            "paths": paths.stats,
+            "losses": data.sharding.losses.stats,
+        },
     )
     sections = {
         "replication": stats.replication,

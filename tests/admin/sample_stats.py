@@ -111,6 +111,7 @@ SAMPLE_STATS: dict[str, Any] = {
     },
     "cluster": {"ready": 1, "has_majority": 1, "members_down": 0, "rebalancing": 0, "import_mode": 0},
     "slots": {"primary": 5461, "unserved": 0},
+    "losses": {"default": {"lost_slots": 611, "outdated_slots": 612, "lost_at": 613, "awaiting_slots": 614}},
     "lag": {"7": {"member": "seven", "seconds": 1.5}},
     "memory": {"used": 91, "maxmemory": 92, "cgroup_limit": 93},
     "persistence": {"ok": 1, "loading": 0, "last_save_at": 94, "changes_since_save": 95, "disk_bytes": 96},

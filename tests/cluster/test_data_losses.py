@@ -7,11 +7,15 @@ from hypercache.cluster_state.losses import lineage_of
 from tests.harness.simulated import SimulatedCluster
 
 
-def filled(size, *settings):
-    cluster = SimulatedCluster(size, *settings)
-    cluster.fill()
-    cluster.run(0.2)
-    return cluster
+@pytest.fixture(params=[5, 6], ids="level {}".format)
+def filled(request):
+    def make(size, *settings):
+        cluster = SimulatedCluster(size, f"cluster.max_feature_level={request.param}", *settings)
+        cluster.fill()
+        cluster.run(0.2)
+        return cluster
+
+    return make
 
 
 def settled_losses(cluster):
@@ -22,7 +26,7 @@ def settled_losses(cluster):
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(end, size, durable):
+def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(filled, end, size, durable):
     cluster = filled(size, "replication.last_copy_wait=0")
     numbers, before = cluster.running(), lineage_of(cluster.state)
     getattr(cluster, end)(*numbers, durable=durable)
@@ -34,7 +38,7 @@ def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(end, size, du
 
 
 @pytest.mark.parametrize("pause", [0.0, 0.02, 0.1, 0.4])
-def test_restarts_in_quick_succession_count_if_they_lose_keys(pause):
+def test_restarts_in_quick_succession_count_if_they_lose_keys(filled, pause):
     cluster = filled(3)
     for number in (3, 2, 1):
         cluster.kill(number)
@@ -44,7 +48,7 @@ def test_restarts_in_quick_succession_count_if_they_lose_keys(pause):
 
 
 @pytest.mark.parametrize(("size", "replicas"), [(2, 3), (3, 3), (4, 2)])
-def test_a_rolling_restart_without_persistence_does_not_count(size, replicas):
+def test_a_rolling_restart_without_persistence_does_not_count(filled, size, replicas):
     cluster = filled(size, f"replication.replicas={replicas}")
     for number in cluster.running():
         cluster.stop(number)
@@ -52,7 +56,7 @@ def test_a_rolling_restart_without_persistence_does_not_count(size, replicas):
         assert settled_losses(cluster) == 0
 
 
-def test_a_crash_of_fewer_nodes_than_copies_does_not_count():
+def test_a_crash_of_fewer_nodes_than_copies_does_not_count(filled):
     cluster = filled(3)
     cluster.kill(1, 2)
     cluster.start(1, 2)
@@ -60,7 +64,7 @@ def test_a_crash_of_fewer_nodes_than_copies_does_not_count():
 
 
 @pytest.mark.parametrize(("durable", "losses"), [(False, 1), (True, 0)])
-def test_the_restart_of_the_only_replica_counts_unless_it_keeps_its_data(durable, losses):
+def test_the_restart_of_the_only_replica_counts_unless_it_keeps_its_data(filled, durable, losses):
     cluster = filled(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
     cluster.kill(3, durable=durable)
@@ -68,7 +72,7 @@ def test_the_restart_of_the_only_replica_counts_unless_it_keeps_its_data(durable
     assert settled_losses(cluster) == losses
 
 
-def test_joins_and_planned_removals_of_the_only_replica_do_not_count():
+def test_joins_and_planned_removals_of_the_only_replica_do_not_count(filled):
     cluster = filled(2, "replication.replicas=1")
     cluster.world.add(0.0)
     cluster.wait(lambda: len(cluster.state.ring) == 3)
@@ -78,7 +82,7 @@ def test_joins_and_planned_removals_of_the_only_replica_do_not_count():
 
 
 @pytest.mark.parametrize(("replicas", "losses"), [(1, 1), (2, 0)])
-def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(replicas, losses):
+def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(filled, replicas, losses):
     cluster = filled(3, f"replication.replicas={replicas}", "raft.out_after=2")
     cluster.kill(3)
     cluster.wait(lambda: len(cluster.state.ring) == 2)
@@ -86,8 +90,8 @@ def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(repli
 
 
 @pytest.mark.parametrize("shares_slots", [False, True])
-def test_missing_links_count_only_to_members_that_share_a_slot(shares_slots, monkeypatch):
-    cluster = SimulatedCluster(6, "replication.replicas=2", "cluster.vnodes=1", vnodes=1)
+def test_missing_links_count_at_level_5_only_to_members_that_share_a_slot(shares_slots, monkeypatch):
+    cluster = SimulatedCluster(6, "replication.replicas=2", "cluster.vnodes=1", "cluster.max_feature_level=5", vnodes=1)
     neighbors = {node for order in cluster.world.table().orders if 6 in order for node in order}
     hidden = neighbors if shares_slots else set(cluster.running()) - neighbors
     links = ControlPlane._linked_members

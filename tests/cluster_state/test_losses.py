@@ -3,9 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
+from hypercache.cluster_state._holders import from_bitmap, to_bitmap
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     BeginPlan,
+    ChangeRemote,
     CreateStore,
     EndPlan,
     FoundCluster,
@@ -17,7 +19,9 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.losses import is_lineage_settled, lineage_of, unconfirmed_sources
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.recovery import recovered_state
-from hypercache.cluster_state.state import Level, MemberState, RingMember
+from hypercache.cluster_state.remotes import hold_reason
+from hypercache.cluster_state.state import Level, Loss, LossKind, MemberState, Remote, RingMember, Role
+from hypercache.slots import SLOTS, flags_of
 from tests.cluster_state.plane import CLUSTER, Plane, node
 
 
@@ -221,3 +225,75 @@ def test_members_agree_from_level_5_on_whatever_release_wrote_their_snapshots():
         assert each.apply(RaiseFeatureLevel(5, ((1, 2, 0), (2, 2, 0), (3, 2, 0)))).outcome.ok
         each.apply(MemberLevel(3, 2))
     assert (lineage_of(other.state), ring.losses) == (lineage_of(ring.state), 0)
+
+
+# Feature level 6
+
+
+def test_a_restart_at_level_6_is_no_loss_without_a_finding():
+    ring = Ring(3, level=6)
+    ring.restart(1, 2, 3)
+    ring.sync(1, 2, 3)
+    assert (ring.losses, ring.state.absences) == (0, {})
+
+
+def test_an_absence_from_before_level_6_is_still_estimated():
+    ring = Ring(1)
+    ring.restart(1)
+    ring.do(RaiseFeatureLevel(6, ((1, 2, 0),)))
+    ring.sync(1)
+    ring.restart(1)
+    ring.sync(1)
+    assert ring.losses == 1
+
+
+@pytest.mark.parametrize(("later", "losses"), [([1], 1), ([1, 2], 2)])
+def test_a_holder_counts_a_loss_only_for_slots_that_were_not_recorded_during_its_absence(later, losses):
+    ring = Ring(3, level=6)
+    ring.restart(1, 2)
+    for node_id, slots in ((1, [1]), (2, later)):
+        ring.sync(node_id, findings=(Loss(LossKind.TOTAL, ("default",), to_bitmap(flags_of(slots))),))
+    assert (ring.losses, [from_bitmap(each.slots) for each in ring.state.losses]) == (losses, [flags_of(later)])
+
+
+def test_a_second_loss_of_the_same_slots_counts_again():
+    ring = Ring(1, level=6)
+    for _ in range(2):
+        ring.restart(1)
+        ring.sync(1, findings=(Loss(LossKind.TOTAL, ("default",), to_bitmap(flags_of([0, SLOTS - 1]))),))
+    assert ring.losses == 2
+
+
+def test_an_awaited_holder_unsettles_the_lineage_only_while_it_runs():
+    ring = Ring(3, level=6)
+    ring.restart(1, 2)
+    ring.sync(1, findings=(Loss(LossKind.UNCHECKED, ("default",), holder=2),))
+    assert not is_lineage_settled(ring.state)
+    ring.mark(MemberState.DOWN, 2)
+    assert is_lineage_settled(ring.state)
+    ring.restart(2)
+    ring.sync(2)
+    assert (is_lineage_settled(ring.state), ring.state.awaited_copies, ring.losses) == (True, (), 0)
+
+
+@pytest.mark.parametrize(("is_removed", "kind"), [(False, LossKind.PARTIAL), (True, LossKind.TOTAL)])
+def test_a_plan_loses_only_the_stores_whose_holders_are_all_dead(is_removed, kind):
+    ring = Ring(4, level=6)
+    ring.do(CreateStore("single", "async", replicas=1))
+    ring.mark(MemberState.DOWN, 1)
+    if is_removed:
+        ring.do(RemoveMember(1))
+    before = lineage_of(ring.state)
+    ring.begin_plan(2, 3, 4)
+    ring.end_plan(2, 3, 4)
+    assert [(each.kind, each.stores) for each in ring.state.losses] == [(kind, ("single",))]
+    assert (ring.losses, lineage_of(ring.state)) == (1, before)
+
+
+def test_an_accepted_loss_of_a_quorum_store_does_not_hold_a_standby():
+    ring, remote = Ring(3, level=6), Remote("dr", 1, Role.SOURCE, ())
+    ring.do(CreateStore("safe", "quorum"), ChangeRemote("dr", None, remote), AcceptLoss("safe"))
+    assert (ring.losses, hold_reason(ring.state, remote)) == (1, "")
+    assert hold_reason(recovered_state(ring.state, 1, index=99, history=5), remote)
+    ring.do(ChangeRemote("dr", remote, None))
+    assert ring.state.unrelated_losses == {}

@@ -37,6 +37,8 @@ from hypercache.cluster_state.state import (
     FormerRing,
     Layout,
     LogPosition,
+    Loss,
+    LossKind,
     MemberState,
     PastFailover,
     Remote,
@@ -124,6 +126,11 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         former_rings=(FormerRing(5, state.ring, Layout(("db1",)), 3),),
         any_slot_takers=(2,),
         past_failovers={2: PastFailover(2, (3,), 2)},
+        used_stores=("db1",),
+        losses=(Loss(LossKind.TOTAL, ("db1",), b"slots", index=4, when_ms=5, reported=("db1",)),),
+        awaited_copies=(Loss(LossKind.UNCHECKED, ("db1",), holder=3),),
+        unrelated_losses={"west": 1},
+        unmapped_losses=1,
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

@@ -73,7 +73,7 @@ def later_versions_at_the_standby_are_not_superseded() -> list[Any]:
 @mutant
 def a_source_that_has_lost_data_is_not_held() -> list[Any]:
     def hold_reason(state: Any, remote: Any) -> str:
-        return remotes.hold_reason(state, replace(remote, losses=state.data_losses))
+        return remotes.hold_reason(state, replace(remote, losses=remotes.losses_of(state, remote)))
 
     return [patch.object(module, "hold_reason", hold_reason) for module in (exchange, member, promotion, reports)]
 

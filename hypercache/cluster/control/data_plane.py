@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.control.plan_reports import PlanStats
-    from hypercache.cluster_state.commands import ConfirmFailover
+    from hypercache.cluster_state.commands import ConfirmFailover, MemberLevel, ReportKeys
 
 
 class DataPlane:
@@ -51,6 +51,14 @@ class DataPlane:
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0
+
+    def with_loss_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
+        """Add what this node's slots have lost to its report, given the members and boots to which it has links."""
+        return report
+
+    def keys_report(self) -> ReportKeys | None:
+        """Return the command that records the stores with their first keys, if there are any."""
+        return None
 
     def has_log(self) -> bool:
         """Return whether the log of the stores has the history of each failover that this node has confirmed."""

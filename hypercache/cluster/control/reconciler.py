@@ -28,6 +28,7 @@ from hypercache.cluster_state.commands import (
     RaiseFeatureLevel,
     RemoveMember,
     ReportAnySlot,
+    ReportKeys,
     ReportPlugins,
     ReportUnsaved,
     SetDefaultSharding,
@@ -319,7 +320,7 @@ class Reconciler:
 
         In order: that it must be failed over; its address for Redis Cluster clients and its zone, which must precede its slots; its
         configured weight and sharding; its store plug-ins; that it may have any slot; that it has closed its clients, if it is
-        leaving; whether it is in sync; the failovers that it confirms; and the age of its snapshot.
+        leaving; whether it is in sync; the failovers that it confirms; the stores with keys; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -351,14 +352,17 @@ class Reconciler:
             self._indexing_since = None
         elif known.is_alive and self.is_in_sync() and not self._waits_for_indexes(state, known):
             return self._in_sync_report(state, known)
-        return self._data.failover_report() or self._unsaved_report(state, known) if known.may_be_primary else None
+        if not known.may_be_primary:
+            return None
+        return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
 
     def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:
         data = self._data
         running = [(known.node_id, known.boot), *((each.node_id, each.boot) for each in self._linked_members())]
         # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
         unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
-        return MemberLevel(known.node_id, known.boot, True, data.has_log(), data.data_since(), unconfirmed, state.ring_version)
+        report = MemberLevel(known.node_id, known.boot, True, data.has_log(), data.data_since(), unconfirmed, state.ring_version)
+        return data.with_loss_findings(report, running)
 
     def _waits_for_indexes(self, state: ControlState, known: Member) -> bool:
         """Return whether to leave this node's slots with their acting primaries, which is safe only while all others are well."""
@@ -448,7 +452,7 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
-            is_routine = isinstance(command, ReportUnsaved | ReportPlugins | ForgetRings)
+            is_routine = isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ForgetRings)
             log = _log.debug if is_routine or (isinstance(command, ConfirmFailover) and command.declines) else _log.info
             log("cluster change: {what}", what=_describe(command, self._state()))
         elif isinstance(command, MemberLevel) and command.version and outcome.code is Code.STALE:
@@ -527,6 +531,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
     if isinstance(command, ReportAnySlot):
         return f"node {state.format_nodes(command.node_id)} applies the changes of a non-member, and may have keys of any slot"
+    if isinstance(command, ReportKeys):
+        return f"these stores have keys: {', '.join(command.stores)}"
     if isinstance(command, ForgetRings):
         return "the nodes have dropped the slots of former rings"
     return str(command)

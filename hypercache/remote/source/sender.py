@@ -226,7 +226,7 @@ class Sender:
     async def _run_session(self) -> None:
         self._session, self._number = next(self._sessions), 0
         channel = await self._connection.open(self.remote)
-        unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint)
+        unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint, known=self._incarnation)
         receipt = await self._connection.ask(self.remote, unit, limits.REMOTE_DIAL_SECONDS, _SILENT)
         self._check_clock(unit.cut_ms, receipt)
         self._meet(receipt.incarnation)
@@ -237,12 +237,15 @@ class Sender:
     def _meet(self, now: Incarnation) -> None:
         """Compare again if the standby may have lost what it has acknowledged."""
         then, self._incarnation = self._incarnation, now
-        has_lost = self.remote.peer_losses not in (None, now.losses) if then is None else now.may_have_lost_since(then)
-        if has_lost or self._was_skewed:
+        if self._was_skewed or (then is None and self.remote.peer_losses not in (None, now.losses)):
+            lost = list(self._stores)
+        else:
+            lost = [] if then is None else now.stores_lost_since(then, self._stores)
+        if lost:
             self._complete_ms, self._was_skewed = 0, False
-            for each in self._stores.values():
-                each.reset()
-        elif then is None or now.ring_version != then.ring_version:
+        for name in lost:
+            self._stores[name].reset()
+        if len(lost) < len(self._stores) and (then is None or now.ring_version != then.ring_version):
             self._repair_at = 0.0
 
     def _check_clock(self, sent_ms: int, receipt: Receipt) -> None:

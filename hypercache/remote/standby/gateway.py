@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 import msgspec
+import xxhash
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults
 
-from hypercache.cluster_state.remotes import covers
+from hypercache.cluster_state._holders import by_holders
+from hypercache.cluster_state.remotes import covered_stores, covers, losses_of
 from hypercache.errors import MalformedMessageError, RemoteError
 from hypercache.remote.messages import Incarnation, Part, Receipt
 from hypercache.remote.standby.receiver import accepting_remote
@@ -49,7 +51,7 @@ class Gateway:
             if unit.checkpoint < remote.checkpoint:
                 raise RemoteError("the cluster state of a source node is outdated")
             self._sessions[link] = _Session(unit.session, version)
-            return Receipt(cluster.now_ms(), incarnation=self._incarnation(remote))
+            return Receipt(cluster.now_ms(), incarnation=self._incarnation(remote, unit.known))
         if session is None or (session.session, session.number + 1, session.ring_version) != (unit.session, unit.number, version):
             raise RemoteError("the standby's ring is changing")
         parts = self._split(unit)
@@ -73,12 +75,27 @@ class Gateway:
     def _join(self, receipts: list[Any]) -> Receipt:
         return Receipt(self._cluster.now_ms(), [finding for each in receipts for finding in each.findings])
 
-    def _incarnation(self, remote: Remote) -> Incarnation:
+    def _incarnation(self, remote: Remote, then: Incarnation | None) -> Incarnation:
         state = self._cluster.state()
         members = (state.members[each.node_id] for each in state.ring if each.node_id in state.members)
         boots = {each.node_id: each.boot if each.may_be_primary else 0 for each in members}
         copies = [state.replicas_of(name) for name in state.stores if covers(state, remote, name)]
-        return Incarnation(state.ring_version, state.data_losses, boots, min(len(state.ring), state.replicas, *copies))
+        placement = xxhash.xxh64_intdigest(msgspec.msgpack.encode((state.ring, state.layout))) or 1
+        fewest = min(len(state.ring), state.replicas, *copies)
+        now = Incarnation(state.ring_version, losses_of(state, remote), boots, fewest, placement)
+        return now if then is None or not then.placement else replace(now, interrupted=self._interrupted(remote, then, now))
+
+    def _interrupted(self, remote: Remote, then: Incarnation, now: Incarnation) -> tuple[str, ...]:
+        """Return the stores with a slot whose last replica in sync has failed between two incarnations."""
+        state, view = self._cluster.state(), self._cluster.ring.committed
+        failed = {node_id for node_id, boot in then.boots.items() if boot not in (0, now.boots.get(node_id, boot))}
+        names = covered_stores(state, remote, self._cluster.keyspace.databases) if failed else []
+        if then.placement != now.placement:
+            # It is unknown which slots those nodes had.
+            return tuple(names)
+        steady = {node_id for node_id, boot in then.boots.items() if boot} - failed
+        groups = by_holders(state, names, lambda name: view.of(name).table).items()
+        return tuple(name for holders, stores in groups if holders.held_by(failed) & ~holders.held_by(steady) for name in stores)
 
 
 def _first_error(failure: Failure) -> Failure:

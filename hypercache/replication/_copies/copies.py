@@ -55,6 +55,7 @@ class Copies:
     Attributes:
         stores: the copies by store, or under `OTHER_STORES`. It is empty until the cluster has recorded this boot at level 6.
         is_settled: whether this node is in sync, and all its copies are attached; always true below the feature level.
+        began_empty: whether this boot has started without any data or history.
         changed: called after the copies or the ring have changed.
         elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
             which no reachable copy had any history.
@@ -74,6 +75,7 @@ class Copies:
     ) -> None:
         self.stores: dict[str, StoreCopies] = {}
         self.is_settled = True
+        self.began_empty = False
         self.changed: Listeners[[]] = Listeners()
         self.elected: Listeners[[str, int, int]] = Listeners()
         self.unclean: Listeners[[str, int]] = Listeners()
@@ -288,6 +290,7 @@ class Copies:
             epoch = own.synced_until - 1 if self._has_queue and own.synced_until else UNKNOWN_EPOCH
             each.update(unknown, lambda _, epoch=epoch: Copy(Epochs.of(epoch), is_loaded=True))  # type: ignore[misc]
         self._unknown = {}
+        self.began_empty = not any(copy.history for each in self.stores.values() for copy in each.table.entries)
         for node_id in list(self.reports.by_node):
             self._on_report(node_id)
         return True

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 _REPORTED_SECTIONS = (
     *("clients", "stores", "raft", "quorum", "persistence", "lag", "slots", "memory", "expiry"),
-    *("external_replicas", "remotes"),
+    *("external_replicas", "remotes", "losses"),
 )
 
 

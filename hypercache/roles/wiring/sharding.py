@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
+from hypercache.cluster.control._loss_monitor import LossMonitor
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.fences.gates import gate_slots
 from hypercache.cluster.fences.probes import Probes
@@ -34,14 +35,14 @@ from hypercache.serving.reasons import CUT_OFF
 from hypercache.store import store_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster_state.commands import ConfirmFailover
+    from hypercache.cluster_state.commands import ConfirmFailover, MemberLevel, ReportKeys
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.replication._legacy.recorded_failovers import LocalLog
@@ -142,6 +143,17 @@ class ShardingWiring(DataPlane):
             check_stall=lambda: keyspace.before_advance(),
             silence=settings.cluster.suspicion_seconds,
         )
+        self.losses = LossMonitor(
+            keyspace,
+            self.ring,
+            self.replication.copies,
+            boot=identity.boot,
+            state=self._state,
+            is_linked=lambda node_id: self.links.link_to(node_id) is not None,
+            data_since=self.data_since,
+            mode=settings.persistence.mode,
+            wall=wall,
+        )
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 
     def _state(self) -> ControlState:
@@ -160,6 +172,7 @@ class ShardingWiring(DataPlane):
         self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
         self.replication.non_members.report_due.subscribe(control.report_fitness)
         self.partition_fence.report_due.subscribe(control.report_fitness)
+        self.losses.report_due.subscribe(control.report_fitness)
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
@@ -175,6 +188,7 @@ class ShardingWiring(DataPlane):
         self.quorum.applied(before, after)
         self.replication.non_members.state_changed()
         self.replication.copies.refresh()
+        self.losses.applied(before, after)
         if affects_sharding(before, after):
             self.handover.publish()
 
@@ -283,6 +297,14 @@ class ShardingWiring(DataPlane):
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0 if self._local_log is None else self._local_log.data_since()
+
+    def with_loss_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
+        """Add what this node's slots have lost to its report."""
+        return self.losses.with_findings(report, running)
+
+    def keys_report(self) -> ReportKeys | None:
+        """Return the command that records the stores with their first keys, if there are any."""
+        return self.losses.keys_report()
 
     def has_log(self) -> bool:
         """Return whether the log of the stores has the history of each failover that this node has confirmed."""

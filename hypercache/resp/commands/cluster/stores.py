@@ -308,6 +308,7 @@ store = container(
         "    Remove the mapping of a database number.",
         "RECOVER <name> ACCEPT-LOSS",
         "    Resume a quorum store that has lost too many replicas, using the surviving data.",
+        "    For an async store, clear the report of a loss.",
         "LIST",
         "    Return the names of the stores.",
         "INFO <name>",

@@ -1,0 +1,67 @@
+"""Describes the section ``losses`` of `/stats`, for the log and the health report (docs/guide/operating.md)."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from hypercache.cluster_state.sharding import is_numbered
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+_REFILL: Final = "restore a backup, promote a standby or load the keys again"
+_DISMISS: Final = ", and clear this with HYPERCACHE.STORE RECOVER <store> ACCEPT-LOSS"
+_PREVENT: Final = ". More replicas, or persistence.mode = log, protect against a restart"
+
+
+class LossMessage(NamedTuple):
+    """What has happened to some stores."""
+
+    text: str
+    advice: str
+    at: float  # Unix time; 0 while the cause lasts
+
+
+def loss_messages(section: Mapping[str, Mapping[str, Any]]) -> list[LossMessage]:
+    """Return the messages for one node's section. Stores with the same figures share one."""
+    stores: dict[LossMessage, list[str]] = {}
+    for name, row in section.items():
+        for message in _messages(row):
+            stores.setdefault(message, []).append(name)
+    return [
+        message._replace(text=f"store{'s' * (len(names) > 1)} {store_list(names)}: {message.text}")
+        for message, names in stores.items()
+    ]
+
+
+def _messages(row: Mapping[str, Any]) -> Iterator[LossMessage]:
+    advice = _REFILL + _DISMISS * row["is_recorded"] + _PREVENT
+    if count := row["lost_slots"]:
+        yield LossMessage(f"all copies of {_slots(count)} were lost", advice, row["lost_at"])
+    if count := row["outdated_slots"]:
+        cause = "the node with the latest copy was down or had lost it"
+        yield LossMessage(f"{_slots(count)} may have lost keys, because {cause}", advice, row["lost_at"])
+    if count := row["awaiting_slots"]:
+        nodes = ", ".join(row["awaited"])
+        yield LossMessage(
+            f"{_slots(count)} may lack writes that only {nodes} can have",
+            f"start {nodes} with the same data directory; those writes are lost once the ring continues without it",
+            0,
+        )
+
+
+def _slots(count: int) -> str:
+    return f"{count:,} slot{'s' * (count > 1)}"
+
+
+def store_list(names: Iterable[str]) -> str:
+    """List the numbered stores, with ranges such as ``db1 to db15``, and then the named ones."""
+    ordered = sorted(names, key=lambda name: (name != "default", not is_numbered(name), len(name) * is_numbered(name), name))
+
+    def range_of(item: tuple[int, str]) -> int | str:
+        index, name = item
+        return int(name[2:]) - index if name != "default" and is_numbered(name) else name
+
+    ranges = ([name for _, name in group] for _, group in groupby(enumerate(ordered), range_of))
+    return ", ".join(f"{each[0]} to {each[-1]}" if len(each) > 2 else ", ".join(each) for each in ranges)

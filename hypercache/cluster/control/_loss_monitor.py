@@ -1,0 +1,187 @@
+"""A cache node's part in finding and reporting the slots that have lost their copies (docs/internals/control-plane.md)."""
+
+from __future__ import annotations
+
+from functools import reduce
+from operator import or_
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+from twisted.logger import Logger
+
+from hypercache.admin._losses import LossMessage, loss_messages
+from hypercache.cluster_state._estimated_losses import found_locally
+from hypercache.cluster_state._holders import async_stores, by_holders, from_bitmap
+from hypercache.cluster_state._loss_findings import Returning, found_on_return, lost_by_plan
+from hypercache.cluster_state.commands import ReportKeys
+from hypercache.cluster_state.losses import are_losses_estimated
+from hypercache.cluster_state.sharding import is_async
+from hypercache.cluster_state.state import LossKind
+from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
+from hypercache.listeners import Listeners
+from hypercache.releases import COPY_HISTORIES_LEVEL
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+
+    from hypercache.cluster_state._holders import Holders
+    from hypercache.cluster_state.commands import MemberLevel
+    from hypercache.cluster_state.state import ControlState, Loss
+    from hypercache.replication._copies.copies import Copies
+    from hypercache.replication.ring_view import RingView
+    from hypercache.store import Keyspace
+
+_log = Logger()
+_LOG_DELAY_MAX_SECONDS: Final = 2.0
+"""The log waits this long for the other members that are catching up, because their reports complete the figures."""
+_FIELDS: Final = {LossKind.TOTAL: "lost_slots", LossKind.PARTIAL: "outdated_slots", LossKind.BEHIND: "awaiting_slots"}
+
+
+class LossMonitor:
+    """Supplies this node's reports to the cluster state, and logs and shows the losses.
+
+    Args:
+        data_since: returns the first boot whose data this node has kept; 0 for this boot.
+        mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and nothing is shown.
+
+    Attributes:
+        report_due: called while `keys_report` has a command.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        ring: RingView,
+        copies: Copies,
+        *,
+        boot: int,
+        state: Callable[[], ControlState],
+        is_linked: Callable[[int], bool],
+        data_since: Callable[[], int],
+        mode: str,
+        wall: Callable[[], float],
+    ) -> None:
+        self.report_due: Listeners[[]] = Listeners()
+        self._keyspace = keyspace
+        self._ring = ring
+        self._copies = copies
+        self._boot = boot
+        self._state = state
+        self._is_linked = is_linked
+        self._data_since = data_since
+        self._mode = mode
+        self._wall = wall
+        self._was_in_sync = False  # in this boot
+        self._local: list[Loss] = []  # what this boot has found below feature level 6
+        # `Returning.empty` and `Returning.asked`, since this node was last in sync.
+        self._empty: dict[str, int] = {}
+        self._asked: set[int] = set()
+        self._logged: set[LossMessage] = set()
+        self._unlogged_since: float | None = None  # when the losses may first have changed since they were logged
+        copies.elected.subscribe(self._on_elected)
+
+    # Reports to the cluster state
+
+    def with_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
+        """Add what this node's slots have lost to its report, given the members and boots to which it has links."""
+        state, copies = self._state(), self._copies
+        if are_losses_estimated(state, report.node_id):
+            return report
+        own = Returning(report.node_id, report.data_since or report.boot, running, copies.slots_with, self._empty, self._asked)
+        findings = found_on_return(state, own, self._groups(state))
+        return replace(report, findings=findings, was_empty=copies.began_empty and not self._was_in_sync)
+
+    def _on_elected(self, store: str, slots: int, empty: int) -> None:
+        view = self._ring.committed
+        # The cluster state itself records what a plan gives a node that is in sync.
+        if empty and not self._ring.is_in_sync:
+            asked = {view.own_id, *filter(self._is_linked, view.live | view.syncing)}
+            self._asked = asked & self._asked if self._empty else asked
+            self._empty[store] = self._empty.get(store, 0) | empty
+
+    def keys_report(self) -> ReportKeys | None:
+        """Return the command that records the stores with their first keys, if there are any."""
+        state = self._state()
+        if state.feature_level < COPY_HISTORIES_LEVEL or self._mode == "storage":
+            return None
+        filled = (name for name, store in self._keyspace.stores.items() if store.count)
+        names = sorted(name for name in filled if name not in state.used_stores and is_async(state, name))
+        return ReportKeys(tuple(names)) if names else None
+
+    def maintain(self) -> None:
+        """Log new losses, and report new stores with keys. Call it often: a loss before that report is not shown."""
+        if self._unlogged_since is not None:
+            self._log_new_losses(self._unlogged_since)
+        if self._ring.is_in_sync and self.keys_report() is not None:
+            self.report_due()
+
+    def _groups(self, state: ControlState) -> dict[Holders, list[str]]:
+        view = self._ring.committed
+        return by_holders(state, async_stores(state, self._keyspace.databases), lambda name: view.of(name).table)
+
+    # Reports to the operator
+
+    def applied(self, before: ControlState, after: ControlState) -> None:
+        """Follow a change of the cluster state, after the ring has."""
+        own = after.members.get(self._ring.own_id)
+        if own is None or own.boot != self._boot:
+            # It is replaying its log.
+            return
+        if self._mode != "storage":
+            self._find_locally(before, after, has_caught_up=own.is_in_sync and not self._was_in_sync)
+        if own.may_be_primary:
+            self._empty = {}
+        self._was_in_sync |= own.is_in_sync
+        if self._unlogged_since is None and (self._local or after.losses or after.awaited_copies or self._logged):
+            self._unlogged_since = self._wall()
+
+    def _find_locally(self, before: ControlState, after: ControlState, *, has_caught_up: bool) -> None:
+        """Stand in for the records of the cluster state, which has none below feature level 6."""
+        own_id, found = self._ring.own_id, []
+        if has_caught_up and before.in_ring(own_id) and are_losses_estimated(before, own_id):
+            if self._data_since() in (0, self._boot):
+                found += found_locally(before, own_id, self._groups(after), has_files=self._mode != "none")
+        elif self._was_in_sync and after.ring != before.ring and after.feature_level < COPY_HISTORIES_LEVEL:
+            found += lost_by_plan(before, after)
+        for each in found:
+            reported = set(each.stores).intersection(async_stores(after, self._keyspace.databases))
+            self._local.append(replace(each, when_ms=int(self._wall() * 1000), reported=tuple(sorted(reported))))
+        del self._local[:-LOSS_RECORDS_MAX_COUNT]
+
+    def _log_new_losses(self, since: float) -> None:
+        now = self._wall()
+        if self._ring.committed.syncing & self._state().absences.keys() and 0 <= now - since < _LOG_DELAY_MAX_SECONDS:
+            return
+        messages = [each for each in loss_messages(self.stats()) if not each.at or each.at > now - LOSS_WARNING_SECONDS]
+        logged, self._logged, self._unlogged_since = self._logged, set(messages), None
+        for each in messages:
+            if each not in logged:
+                _log.warn("{text}; {advice}", text=each.text, advice=each.advice)
+
+    def stats(self) -> dict[str, dict[str, Any]]:
+        """Return the section ``losses`` of `/stats`: what each ``async`` store has lost, and which nodes it waits for."""
+        state, oldest_ms = self._state(), (self._wall() - LOSS_REPORT_SECONDS) * 1000
+        by_store: dict[str, list[Loss]] = {name: [] for name in self._keyspace.stores}
+        for each in (*state.losses, *self._local):
+            for name in each.reported if each.when_ms > oldest_ms else ():
+                by_store.setdefault(name, []).append(each)
+        for each in state.awaited_copies:
+            if each.kind is LossKind.BEHIND and not (each.holder in state.members and state.members[each.holder].is_alive):
+                for name in set(each.stores).intersection(state.used_stores):
+                    by_store.setdefault(name, []).append(each)
+        return {name: _row(state, by_store[name]) for name in sorted(by_store) if is_async(state, name)}
+
+
+def _row(state: ControlState, losses: list[Loss]) -> dict[str, Any]:
+    slots = {kind: _union(each for each in losses if each.kind is kind) for kind in _FIELDS}
+    slots[LossKind.PARTIAL] &= ~slots[LossKind.TOTAL]
+    return {
+        **{field: slots[kind].bit_count() for kind, field in _FIELDS.items()},
+        "lost_at": max((each.when_ms for each in losses), default=0) // 1000,
+        "awaited": sorted({state.name_of(each.holder) for each in losses if each.holder}),
+        "is_recorded": any(each.index for each in losses),
+    }
+
+
+def _union(losses: Iterable[Loss]) -> int:
+    return reduce(or_, (from_bitmap(each.slots) for each in losses), 0)

@@ -1,0 +1,77 @@
+"""The members that hold each slot of a store, and which of them have its data."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from hypercache.cluster_state.sharding import anchor_slot, is_async, is_numbered
+from hypercache.limits import STORES_MAX_COUNT
+from hypercache.ring import SlotTable
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+
+    from hypercache.cluster_state.state import ControlState
+
+_AS_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
+_AS_FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
+BITMAP_BYTES: Final = SLOTS // 8
+
+
+class Holders(NamedTuple):
+    """The replicas of a store's slots: the first ``copies`` nodes of each list. Results are slot sets."""
+
+    table: SlotTable
+    copies: int
+
+    def held_by(self, nodes: Collection[int]) -> int:
+        """Return the slots that at least one of some nodes holds."""
+        others = set(nodes)
+        return int.from_bytes(self.table.paint(bytes([not others.isdisjoint(each[: self.copies]) for each in self.table.orders])))
+
+    def held_only_by(self, nodes: Collection[int]) -> int:
+        """Return the slots that no other node holds."""
+        only = set(nodes)
+        return int.from_bytes(self.table.paint(bytes([only.issuperset(each[: self.copies]) for each in self.table.orders])))
+
+
+def async_stores(state: ControlState, databases: int = STORES_MAX_COUNT) -> list[str]:
+    """Return the stores of level ``async``, whether they were used or not. ``databases`` is the number of numbered stores."""
+    numbered = (f"db{index}" for index in range(1, min(databases, STORES_MAX_COUNT)))
+    return ["default", *numbered, *(name for name in sorted(state.stores) if is_async(state, name) and not is_numbered(name))]
+
+
+def by_holders(state: ControlState, names: Iterable[str], table_of: Callable[[str], SlotTable]) -> dict[Holders, list[str]]:
+    """Group the stores that have the same replicas."""
+    groups: dict[Holders, list[str]] = {}
+    for name in names:
+        groups.setdefault(Holders(table_of(name), state.replicas_of(name)), []).append(name)
+    return groups
+
+
+def tables_of(state: ControlState) -> Callable[[str], SlotTable]:
+    """Compute the active ring, and return a function from a store's name to its table. A node has these in its views."""
+    table = SlotTable.of(state.ring, state.longest_list(), state.placement)
+    layout = state.layout
+    anchored = {name: table.anchored_at(anchor_slot(layout, name), state.replicas_of(name)) for name in layout.unsharded}
+    return lambda name: anchored.get(name, table)
+
+
+def sources_among(state: ControlState, running: Iterable[tuple[int, int]] | None = None) -> set[int]:
+    """Return those of some members and boots that have their data. One that has only stepped down still fills other copies."""
+    boots = {(each.node_id, each.boot) for each in state.members.values() if each.is_alive}
+    if running is not None:
+        boots.intersection_update(running)
+    stepped_down = {(each.node_id, each.boot) for each in state.absences.values()}
+    return {node_id for node_id, boot in boots if state.members[node_id].may_be_primary or (node_id, boot) in stepped_down}
+
+
+def to_bitmap(slots: int) -> bytes:
+    """Encode a slot set with one bit per slot."""
+    return int(slots.to_bytes(SLOTS).translate(_AS_DIGITS), 2).to_bytes(BITMAP_BYTES)
+
+
+def from_bitmap(bitmap: bytes) -> int:
+    """Decode `to_bitmap`."""
+    return int.from_bytes(f"{int.from_bytes(bitmap[:BITMAP_BYTES]):b}".encode().translate(_AS_FLAGS))

@@ -1,0 +1,97 @@
+"""Finds the slots that have lost their copies (docs/internals/control-plane.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
+
+from hypercache.cluster_state._holders import async_stores, by_holders, sources_among, tables_of, to_bitmap
+from hypercache.cluster_state.failovers import in_sync
+from hypercache.cluster_state.state import Loss, LossKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+
+    from hypercache.cluster_state._holders import Holders
+    from hypercache.cluster_state.state import ControlState
+
+_Finding = tuple[Loss, int]
+"""A loss without its stores and slots, and those slots."""
+
+
+class Returning(NamedTuple):
+    """A ring member that has caught up, and is about to report that. All slots are slot sets (`hypercache.slots.slots_in`)."""
+
+    node_id: int
+    data_since: int  # the first boot whose data it has kept
+    running: Collection[tuple[int, int]]  # the members and boots to which it has links
+    slots_with: Callable[[str, int], int]  # returns the slots of a store whose history contains a ring version
+    empty: Mapping[str, int]  # by store, the slots that it has begun to serve although no reachable holder had a copy
+    asked: Collection[int]  # the members that it has reached in all those elections, and itself
+
+
+def found_on_return(state: ControlState, own: Returning, groups: Mapping[Holders, list[str]]) -> tuple[Loss, ...]:
+    """Return `MemberLevel.findings`."""
+    absence = state.absences[own.node_id]
+    found: dict[_Finding, list[str]] = {}
+    for holders, names in groups.items():
+        # It has never had a copy of a later store, and those that have had one report for themselves.
+        earlier = [name for name in names if name not in state.stores or state.stores[name].created_index < absence.index]
+        for name, finding in _findings(state, own, holders, earlier):
+            found.setdefault(finding, []).append(name)
+    return _as_losses(found.items())
+
+
+def _findings(state: ControlState, own: Returning, holders: Holders, names: list[str]) -> Iterator[tuple[str, _Finding]]:
+    absence, sources = state.absences[own.node_id], sources_among(state, own.running) - {own.node_id}
+    held = holders.held_by((own.node_id,))
+    at_risk = 0 if own.data_since <= absence.boot else held & ~holders.held_by(sources.intersection(absence.witnesses))
+    # A holder that is in sync has made these checks for its slots.
+    unchecked = held & ~holders.held_by(sources & in_sync(state))
+    others = [each.node_id for each in state.ring if each.node_id != own.node_id and each.node_id not in sources]
+    shared = {
+        node_id: slots for node_id in (others if unchecked or own.empty else ()) if (slots := held & holders.held_by((node_id,)))
+    }
+    all_asked, rest_awaited = holders.held_only_by(own.asked), holders.held_only_by((*own.asked, *others))
+    for name in names:
+        # With both versions, the history is that of a copy that stayed in sync. An election in the second one has only that.
+        continued = own.slots_with(name, absence.version - 1) & own.slots_with(name, absence.version)
+        empty = own.empty.get(name, 0) & held
+        gone = empty & all_asked
+        partial = (at_risk & ~continued | empty) & ~gone
+        yield name, (Loss(LossKind.TOTAL, ()), gone)
+        yield name, (Loss(LossKind.PARTIAL, ()), partial)
+        for node_id, slots in shared.items():
+            other = state.absences.get(node_id)
+            has_run_on = other is not None and 0 < absence.left_index < other.index
+            only_there = 0 if node_id in own.asked else slots & empty & rest_awaited
+            rest = slots & unchecked & ~gone & ~only_there
+            behind = rest if has_run_on else rest & partial
+            yield name, (Loss(LossKind.BEHIND, (), holder=node_id, is_empty=True), only_there)
+            yield name, (Loss(LossKind.BEHIND, (), holder=node_id), behind)
+            yield name, (Loss(LossKind.UNCHECKED, (), holder=node_id), rest & ~behind)
+
+
+def lost_by_plan(before: ControlState, after: ControlState) -> tuple[Loss, ...]:
+    """Return the slots that a new ring has taken from holders of which none could hand them over."""
+    missing = {each.node_id for each in before.ring} - sources_among(before)
+    names = async_stores(before)
+    if after.ring == before.ring or len(missing) < min(len(before.ring), *map(before.replicas_of, names)):
+        return ()
+    # A member that is only down may return with its files.
+    removed = {node_id for node_id in missing if node_id not in before.members or before.members[node_id].gone}
+    found = []
+    for holders, stores in by_holders(before, names, tables_of(before)).items():
+        total = holders.held_only_by(removed)
+        partial = holders.held_only_by(missing) & ~total
+        found += [((Loss(LossKind.TOTAL, ()), total), stores), ((Loss(LossKind.PARTIAL, ()), partial), stores)]
+    return _as_losses(found)
+
+
+def _as_losses(found: Iterable[tuple[_Finding, list[str]]]) -> tuple[Loss, ...]:
+    return tuple(
+        replace(loss, stores=tuple(names), slots=b"" if loss.kind is LossKind.UNCHECKED else to_bitmap(slots))
+        for (loss, slots), names in found
+        if slots
+    )
