@@ -131,6 +131,10 @@ def feature_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
     return request.param
 
 
+below_level_6 = pytest.mark.parametrize("feature_level", [5], indirect=True, ids="level {}".format)
+"""Runs a test only with the mechanisms that the histories of copies replace."""
+
+
 def seeds(count: int, tried: int, *marks: pytest.MarkDecorator) -> list[Any]:
     """Return `tried` seeds: the first `count` have `marks`, and the rest run in `make deterministic`."""
     return [pytest.param(seed, marks=marks if seed < count else pytest.mark.deterministic) for seed in range(tried)]

@@ -13,6 +13,7 @@ from hypercache.slots import slot_of
 from hypercache.testing.cluster.episodes import long_script
 from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
 from hypercache.wire.messages import PartitionRequest
+from tests.conftest import below_level_6
 from tests.harness.simulated import SimulatedCluster
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.usefixtures("feature_level")]
@@ -82,7 +83,7 @@ def failovers(cluster):
 
 @pytest.mark.parametrize("links", ["stay", "are reset"])
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
-def test_the_transaction_of_the_majority_wins(links, outbox):
+def test_the_transaction_of_the_majority_wins(links, outbox, feature_level):
     cluster = started(3, f"replication.outbox={outbox}")
     keys, plain, failed = keys_of(cluster, 2), cluster.key_of(2), failovers(cluster)
     cut_off(cluster, 1)
@@ -93,7 +94,7 @@ def test_the_transaction_of_the_majority_wins(links, outbox):
     heal_in_time(cluster)
     assert copies(cluster, keys) == [MAJORITY] * 3
     assert cluster.ask(3, "GET", plain) == b"merged"
-    assert failed == [1]
+    assert failed == ([1] if feature_level == 5 else [])
 
 
 def test_a_node_shows_none_of_its_successors_writes_among_its_own():
@@ -129,14 +130,14 @@ def test_no_reader_sees_parts_of_both_transactions():
     assert seen == [{tuple(MAJORITY), (None, b"minority", b"minority")}, {tuple(MAJORITY)}, {tuple(MAJORITY)}] * 2
 
 
-def test_a_write_after_the_partition_waits_for_the_failover_and_is_kept():
+def test_a_write_after_the_partition_is_kept(feature_level):
     cluster = started(3, "cluster.forward_timeout=20")
     keys, own = keys_of(cluster, 2), keys_of(cluster, 1)
     cut_off(cluster, 1)
     write_on_both_sides(cluster, keys, 2)
     heal_in_time(cluster)
     cluster.wait(lambda: not is_cut_off(cluster, 1))
-    assert "minority writes" in cluster.node(1).sharding.serving.texts()
+    assert ("minority writes" in cluster.node(1).sharding.serving.texts()) == (feature_level == 5)
     assert cluster.ask(1, "MSET", own[0], "later", own[1], "later") == b"OK"
     assert copies(cluster, own) == [[b"later", b"later", None]] * 3
 
@@ -161,6 +162,7 @@ def test_the_writes_that_the_majority_forwards_right_after_the_partition_are_kep
     assert sorted(counts) == list(range(1, int(value) + 1))
 
 
+@below_level_6
 def test_a_member_that_learns_of_the_failover_late_gets_no_minority_writes():
     cluster = started(5)
     keys = keys_of(cluster, 2, 1, 4)
@@ -176,7 +178,7 @@ def test_a_member_that_learns_of_the_failover_late_gets_no_minority_writes():
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
-def test_two_nodes_of_five_replicate_to_each_other_and_both_lose():
+def test_two_nodes_of_five_replicate_to_each_other_and_both_lose(feature_level):
     cluster = started(5)
     keys, failed = keys_of(cluster, 3, 1, 2), failovers(cluster)
     cut_off(cluster, 1, 2)
@@ -185,9 +187,10 @@ def test_two_nodes_of_five_replicate_to_each_other_and_both_lose():
     assert cluster.node(2).keyspace.stores["default"].record(keys[2]).value == b"minority"
     heal_in_time(cluster)
     assert copies(cluster, keys) == [MAJORITY] * 3
-    assert sorted(failed) == [1, 2]
+    assert sorted(failed) == ([1, 2] if feature_level == 5 else [])
 
 
+@below_level_6
 def test_the_second_node_of_a_minority_takes_no_part_in_the_failover_of_the_first():
     cluster = started(5)
     keys = keys_of(cluster, 3, 1, 2)
@@ -202,6 +205,7 @@ def test_the_second_node_of_a_minority_takes_no_part_in_the_failover_of_the_firs
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
+@below_level_6
 def test_a_node_that_is_marked_down_first_does_not_deliver_the_writes_of_the_second():
     cluster = started(5)
     keys = keys_of(cluster, 3, 1, 2)
@@ -235,6 +239,7 @@ def test_a_node_that_is_not_in_sync_gets_no_minority_writes():
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
+@below_level_6
 def test_a_node_does_not_step_down_while_its_writes_may_have_to_be_discarded():
     cluster = started()
     keys, sharding = keys_of(cluster, 2), cluster.node(1).sharding
@@ -272,6 +277,7 @@ def test_one_member_that_has_had_a_majority_outweighs_one_that_has_stalled():
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
+@below_level_6
 def test_a_member_notices_its_stall_before_it_responds():
     cluster = started()
     handler = cluster.node(2).sharding.partition_fence.handler()
@@ -281,6 +287,7 @@ def test_a_member_notices_its_stall_before_it_responds():
     assert not handler.handle(Mock(), PartitionRequest(1000, False)).had_majority
 
 
+@below_level_6
 def test_a_node_that_is_the_last_one_in_sync_fails_over_only_once():
     cluster = started()
     keys = keys_of(cluster, 2)
@@ -299,6 +306,7 @@ def test_a_node_that_is_the_last_one_in_sync_fails_over_only_once():
         assert cluster.state.ring_version == version
 
 
+@below_level_6
 def test_a_member_that_notices_the_outage_late_is_no_majority():
     cluster = started(5, "cluster.relay=false")
     keys = keys_of(cluster, 3, 1, 2)
@@ -354,7 +362,7 @@ def test_other_writes_are_merged_without_a_failover(written):
 
 
 @pytest.mark.parametrize("others", ["frozen", "restarted", "cut off"])
-def test_the_writes_are_kept_if_there_was_no_majority(others):
+def test_a_partition_without_a_majority(others, feature_level):
     cluster = started()
     keys = keys_of(cluster, 2)
     assert cluster.ask(2, "MSET", keys[0], "majority", keys[1], "majority") == b"OK"
@@ -370,9 +378,11 @@ def test_the_writes_are_kept_if_there_was_no_majority(others):
     assert cluster.ask(1, "MSET", keys[1], "minority", keys[2], "minority") == b"OK"
     cluster.run(1.0)
     {"frozen": cluster.resume, "restarted": cluster.start, "cut off": lambda *_: cluster.heal()}[others](2, 3)
-    assert copies(cluster, keys) == [MERGED] * 3
+    # At level 6 the primary's copy wins, unless the branch is the last one in sync.
+    assert copies(cluster, keys) == [MERGED if feature_level == 5 or others == "restarted" else MAJORITY] * 3
 
 
+@below_level_6
 def test_the_writes_are_kept_if_the_others_resume_just_before_the_node_suspects_them():
     cluster = started()
     keys, failed = keys_of(cluster, 2), failovers(cluster)
@@ -389,16 +399,16 @@ def test_the_writes_are_kept_if_the_others_resume_just_before_the_node_suspects_
 
 
 @pytest.mark.parametrize("seconds", [1.0, 1.3, 1.7, 2.2, 2.6, 3.0])
-def test_a_quick_election_after_an_outage_of_the_whole_network_discards_nothing(seconds):
+def test_a_quick_election_after_an_outage_of_the_whole_network_keeps_the_writes_of_each_primary(seconds, feature_level):
     cluster = started()
     cluster.world.log.election_seconds = ELECTION_SECONDS
-    keys, failed = keys_of(cluster, 2), failovers(cluster)
+    keys, own, failed = keys_of(cluster, 2), keys_of(cluster, 1), failovers(cluster)
     cluster.partition([2], [3])
     cut_off(cluster, 1)
-    assert cluster.ask(1, "SET", keys[0], "kept") == b"OK"
+    assert cluster.ask(1, "MSET", keys[0], "branch", own[0], "kept") == b"OK"
     cluster.run(seconds)
     heal_in_time(cluster)
-    assert (copies(cluster, keys[:1]), failed) == ([[b"kept"]] * 3, [])
+    assert (copies(cluster, [keys[0], own[0]]), failed) == ([[b"branch" if feature_level == 5 else None, b"kept"]] * 3, [])
 
 
 @pytest.mark.parametrize("seconds", [0.3, 8.0], ids=["before the failover", "after it"])
@@ -433,6 +443,7 @@ def test_a_write_that_a_failover_has_lost_does_not_return_from_the_disk_of_a_rep
     assert copies(cluster, [key]) == [[None]] * 3
 
 
+@below_level_6
 def test_a_cluster_that_may_be_rolled_back_merges_the_writes():
     cluster = started(3, "cluster.max_feature_level=4")
     keys = keys_of(cluster, 2)

@@ -28,7 +28,7 @@ _PAIR: Final = 2
 class BranchWatch(Sink):
     """Makes the slots that this node's side of a partition has taken over branches, all at the first write to one of them.
 
-    Two nodes have no majority, so their copies are merged instead.
+    Two nodes have no majority, so their copies are merged instead. That is logged at the same point.
 
     Attributes:
         ended: called when a node that has made branches is no longer cut off.
@@ -46,9 +46,9 @@ class BranchWatch(Sink):
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this node serves on its own suspicion in a cluster that can have a majority without it."""
+        """Whether this node serves on its own suspicion."""
         ring = self._replicator.ring
-        return ring.view is not ring.committed and bool(ring.view.live | ring.view.syncing) and self._voters() > _PAIR
+        return ring.view is not ring.committed and bool(ring.view.live | ring.view.syncing)
 
     def admits(self, store: str, slot: int, node_id: int) -> bool:
         """Return True if a member serves a slot on this node's side of a partition. The copy here becomes a branch too."""
@@ -66,8 +66,11 @@ class BranchWatch(Sink):
     def _on_write(self, store: str, slots: Iterable[int]) -> None:
         flags = self._unmarked.get(store if store in self._copies.stores else OTHER_STORES)
         if flags is not None and any(flags[slot] for slot in slots):
-            self._unmarked, self._has_branched = {}, True
-            self._copies.branch(self._taken)
+            self._unmarked, self._has_branched = {}, self._voters() > _PAIR
+            if self._has_branched:
+                self._copies.branch(self._taken)
+            else:
+                self._copies.serve_alone(self._taken)
 
     def _ring_changed(self) -> None:
         changes = self._replicator.changes

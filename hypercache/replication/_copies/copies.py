@@ -199,6 +199,13 @@ class Copies:
         self.refresh()
         self.reports.require()
 
+    def serve_alone(self, slots: dict[str, int]) -> None:
+        """Log that one of two nodes has written to the other's slots, by entry of `stores`."""
+        _log.warn("this node serves the slots of the other one; if that node serves them too, their writes are merged by stamp")
+        for entry, some in slots.items():
+            for name in self.names_of(entry):
+                self.unclean(name, some)
+
     def on_foreign_change(self, store: str, slot: int) -> None:
         """Record that a program that is no member writes to a slot here. That write is in no epoch."""
         copy = self.of(store).table.at(slot) if self.stores else None

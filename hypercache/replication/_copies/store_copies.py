@@ -90,10 +90,9 @@ class StoreCopies:
     def failed_over(self, node_id: int, slots: int, closable: int, epoch: int) -> None:
         """Record the agreement on a failed primary's last write in its slots, and close the epochs up to one in ``closable``."""
         self.settle(node_id, slots)
+        version = self.placement.view.version
         # A branch is in sync after a failover only if no other replica has taken part.
-        self.update(
-            slots & self.placement.owned, lambda copy: copy.following(copy, epoch + 1) if copy.role is Role.BRANCH else copy
-        )
+        self.update(slots & self.placement.owned, lambda copy: copy.following(copy, version) if copy.role is Role.BRANCH else copy)
         self.update(closable, lambda copy: copy.agreed(epoch))
 
     def serve(self, slots: int) -> tuple[int, int]:

@@ -221,7 +221,8 @@ class CatchUp:
             # With histories, only the primary merges copies.
             self._add_missing(node_id, slots if unmet is None else slots & agreed.served_by((node_id, view.own_id)))
         for node_id, slots in agreed.by_primary(unmet).items() if unmet else ():
-            self._add_missing(node_id, slots)
+            # The copies may not have seen this ring yet.
+            self._add_missing(node_id, 0 if node_id in (NO_NODE, view.own_id) else slots)
         self._request_missing()
 
     def _add_missing(self, source: int, slots: int) -> None:

@@ -1,7 +1,7 @@
 """An exhaustive model of one slot with three copies. The real rule makes every decision; the model adds the ring and the data.
 
-A write is a number, which is also its stamp. It is *promised* once all replicas in sync have it, and *discarded* once a failover has
-ended without it or if it was made on a branch.
+A write is a number, which is also its stamp. It is *promised* once all replicas in sync have it, and *discarded* once a failover
+has ended without it or if it was made on a branch.
 """
 
 from __future__ import annotations

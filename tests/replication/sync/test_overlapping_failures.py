@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from unittest.mock import patch
 
 import pytest
@@ -9,8 +10,10 @@ import pytest
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.cluster_state.failovers import is_undecided
 from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
+from hypercache.replication._legacy.switch import GateSwitch
 from hypercache.replication.sync.failover import Outcome
 from hypercache.slots import SLOTS, slot_of
+from tests.conftest import below_level_6
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.usefixtures("feature_level")]
@@ -220,24 +223,27 @@ def test_a_late_replica_with_the_only_copy_keeps_it(sharding):
     await_balances(bank, [70, 130, 100])
 
 
-def test_a_late_replica_merges_the_keys_without_a_hash_tag():
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_late_replica_merges_independent_keys(fault, feature_level):
     bank = five_nodes("on")
-    assert slot_of(b"bank") == slot_of(bank.accounts[0].encode())
+    key = next(key for each in count() if slot_of(key := b"key%d" % each) == slot_of(bank.accounts[0].encode()))
     bank.stall(bank.third)
-    assert bank.ask(bank.first, "SET", "bank", "kept") == b"OK"
-    fail_two_replicas(bank, bank.second, "kill")
+    assert bank.ask(bank.first, "SET", key, "kept") == b"OK"
+    fail_two_replicas(bank, bank.second, fault)
     bank.start(bank.first)
     await_in_sync(bank, bank.first)
-    bank.start(bank.second)
+    bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
     await_balances(bank, [100, 100, 100])
-    assert bank.ask(bank.first, "GET", "bank") == b"kept"
+    # A copy with a history offers no key after a restart.
+    assert bank.ask(bank.first, "GET", key) == (None if (fault, feature_level) == ("kill", 6) else b"kept")
 
 
 def test_a_replica_that_has_refused_changes_gets_the_next_ones_as_soon_as_it_is_in_sync():
     bank = Bank("on")
     feed = replication(bank, bank.first).replicator.feeds[bank.third]
-    with patch.object(replication(bank, bank.third).replicator, "withholds", lambda node_id: True):
-        replication(bank, bank.third).withholding_changed()
+    into_third = replication(bank, bank.third).replicator.link_to(bank.first)
+    with patch.object(GateSwitch, "accepts_unit", lambda self, link, parts: link is not into_third):
+        replication(bank, bank.third).inbound.by_node[bank.first].screened = True
         bank.transfer(bank.first, 0, 1, 30)
         bank.wait(lambda: feed.retry_at_ms > bank.node(bank.first).keyspace.now_ms + 3000)
     bank.world.log.append(MemberLevel(bank.third, 1, level=False))
@@ -311,6 +317,7 @@ def test_an_undecided_record_does_not_keep_the_only_copy_from_its_replicas():
     assert bank.ask(bank.first, "INCRBY", bank.accounts[0], 1) == 101
 
 
+@below_level_6
 @pytest.mark.parametrize("cause", ["stepped down", "no replica in sync"])
 def test_the_members_decline_a_failover_that_they_cannot_confirm(cause):
     bank = Bank("on")
@@ -325,6 +332,7 @@ def test_the_members_decline_a_failover_that_they_cannot_confirm(cause):
     assert bank.state.failovers[bank.first].declined
 
 
+@below_level_6
 def test_the_changes_of_a_node_that_steps_down_arrive_before_any_member_declines():
     bank = Bank("off")
     bank.slow_down(0.4, [bank.first], [bank.third])
@@ -336,6 +344,7 @@ def test_the_changes_of_a_node_that_steps_down_arrive_before_any_member_declines
         assert is_undecided(bank.state, bank.state.failovers[bank.first])
 
 
+@below_level_6
 def test_a_node_does_not_decline_a_failover_that_its_ring_does_not_show_yet():
     bank = Bank("on")
     failover, version = replication(bank, bank.second).failover, bank.state.ring_version

@@ -1,0 +1,265 @@
+"""Stale writes, merges and WAIT in simulated clusters, with the histories of copies and below their feature level."""
+
+from __future__ import annotations
+
+from itertools import count
+from unittest.mock import patch
+
+import pytest
+
+from hypercache.cluster_state.commands import MemberLevel
+from hypercache.slots import slot_of
+from tests.harness.simulated import SimulatedCluster
+from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
+
+at_each_level = pytest.mark.usefixtures("feature_level")
+
+
+def cut_off(cluster, number):
+    cluster.partition([number], [each for each in cluster.world.hosts if each != number])
+    cluster.wait(lambda: cluster.node(number).sharding.ring.suspects)
+
+
+def tag_of(cluster, primary):
+    return cluster.key_of(primary).decode()
+
+
+def settle(cluster):
+    cluster.heal()
+    await_in_sync(cluster, *cluster.running())
+    cluster.run(2.0)
+
+
+def stat(cluster, name):
+    return sum(cluster.node(each).sharding.replication.stats()[name] for each in cluster.running())
+
+
+def unclean_slots(cluster):
+    """Return a set that gets the slots of the default store for which a running node logs an election or a merge."""
+    found = set()
+    for number in cluster.running():
+        copies = cluster.node(number).sharding.replication.copies
+        copies.unclean.subscribe(lambda store, slots: found.add(slots) if store == "default" else None)
+    return found
+
+
+def assert_write_is_reported_lost(client):
+    """The end of the partition may count as a further failure, for which WAIT replies 0 once more."""
+    first, second = (str(client.ask("WAIT", 1, 1000)).partition(" ")[0] for _ in range(2))
+    assert (first in ("0", "UNKNOWN"), second) == (True, "UNKNOWN")
+
+
+def short_partition(*settings):
+    """Return a cluster in which node 1 is cut off, and is not marked down for 4 s."""
+    cluster = SimulatedCluster(3, "cluster.sharding=on", *settings)
+    cluster.world.log.election_seconds = 4.0, 4.1
+    return cluster
+
+
+@at_each_level
+@pytest.mark.parametrize("seconds", [0.1, 6.0], ids=["short", "long"])
+@pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
+def test_a_key_whose_name_is_a_hash_tag_stays_with_its_transaction(seconds, outbox):
+    cluster = short_partition(f"replication.outbox={outbox}")
+    jobs = tag_of(cluster, 2)
+    assert cluster.ask(2, "RPUSH", jobs, "job") == 1
+    cluster.run(0.1)
+    cut_off(cluster, 1)
+    assert cluster.ask(1, "MSET", "{a}", 1, "{b}", 1, "{c}", 1) == b"OK"
+    cluster.run(0.05)
+    assert cluster.ask(1, "LMOVE", jobs, f"{{{jobs}}}:taken", "LEFT", "RIGHT") == b"job"
+    cluster.run(seconds)
+    settle(cluster)
+    assert [cluster.ask(3, "LRANGE", key, 0, -1) for key in (jobs, f"{{{jobs}}}:taken")] == [[b"job"], []]
+
+
+@at_each_level
+@pytest.mark.parametrize("events", ["Ex", ""])
+@pytest.mark.parametrize("expires", ["before the partition heals", "during the catch-up"])
+def test_the_expiry_of_a_discarded_write_deletes_nothing(events, expires):
+    bank = Bank("on", f"resp.notify_keyspace_events={events}")
+    cut_off(bank, bank.first)
+    bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.run(0.1)
+    assert bank.ask(bank.first, "PEXPIRE", bank.accounts[1], 300) == 1
+    if expires == "during the catch-up":
+        bank.node(bank.first).sharding.replication.groups.stop()
+        bank.node(bank.first).sharding.replication.replicator.withholds = lambda node_id: True
+        bank.heal()
+        bank.run(2.0)
+        bank.node(bank.first).sharding.replication.replicator.withholds = lambda node_id: False
+        bank.node(bank.first).sharding.replication.withholding_changed()
+        bank.node(bank.first).sharding.replication.groups.start()
+    bank.run(0.5)
+    bank.heal()
+    await_balances(bank, [100, 95, 105])
+
+
+@at_each_level
+def test_wait_confirms_no_write_of_a_node_that_is_cut_off_again_while_it_catches_up():
+    bank = Bank("on")
+    cut_off(bank, bank.first)
+    bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+    with patch.object(bank.node(bank.first).sharding, "is_in_sync", bool):
+        bank.heal()
+        bank.wait(lambda: bank.first in bank.node(bank.first).sharding.ring.committed.syncing)
+        bank.run(1.0)
+        cut_off(bank, bank.first)
+        client = bank.client(bank.first)
+        replies = client.send_all(["SET", bank.accounts[0], 0], ["WAIT", 1, 8000])
+        bank.run(0.1)
+        bank.transfer(bank.second, 1, 2, 5)
+        bank.heal()
+    await_balances(bank, [100, 95, 105])
+    assert replies == [b"OK", 0]
+    assert_write_is_reported_lost(client)
+
+
+@at_each_level
+def test_wait_does_not_count_a_replica_that_is_catching_up():
+    bank = Bank("on")
+    bank.node(bank.third).sharding.is_in_sync = bool
+    bank.world.log.append(MemberLevel(bank.third, 1, level=False))
+    bank.run(1.0)
+    client = bank.client(bank.first)
+    assert [client.ask("SET", bank.accounts[0], 1), client.ask("WAIT", 2, 300)] == [b"OK", 1]
+
+
+def test_wait_confirms_no_write_on_a_branch():
+    cluster = short_partition()
+    key, proxy = f"{{{tag_of(cluster, 2)}}}", cluster.add_proxy()
+    cut_off(cluster, 1)
+    client, failures = cluster.client(1), cluster.proxy(proxy).server.cluster.copies.written.failures_since
+    replies = client.send_all(["SET", key, "discarded"], ["WAIT", 1, 8000])
+    cluster.run(0.1)
+    settle(cluster)
+    assert (replies, cluster.ask(3, "GET", key)) == ([b"OK", 0], None)
+    assert_write_is_reported_lost(client)
+    assert [each.node_id for each in failures(0)] == [1]
+
+
+def test_a_branch_is_replaced_without_a_leader_and_its_node_keeps_its_own_slots():
+    cluster = short_partition()
+    cluster.world.log.election_seconds = 60.0, 60.1
+    theirs, own = (f"{{{tag_of(cluster, number)}}}" for number in (2, 1))
+    cut_off(cluster, 1)
+    assert cluster.ask(1, "MSET", theirs, "discarded", own, "kept") == b"OK"
+    cluster.heal()
+    cluster.wait(lambda: cluster.node(1).sharding.replication.copies.is_settled, seconds=3)
+    cluster.run(0.5)
+    stores = [cluster.node(number).keyspace.stores["default"] for number in (1, 2, 3)]
+    assert [[store.peek(key.encode()) for key in (theirs, own)] for store in stores] == [[None, b"kept"]] * 3
+    assert not cluster.world.log.leader
+
+
+def test_a_branch_steps_down_instead_of_taking_over():
+    cluster = short_partition()
+    holders = cluster.node(1).sharding.ring.committed.holders
+    key = next(key for each in count() if holders(slot_of(key := b"{%d}" % each), 3)[:2] == (2, 1))
+    cut_off(cluster, 1)
+    assert (cluster.ask(2, "SET", key, "kept"), cluster.ask(1, "SET", key, "discarded")) == (b"OK", b"OK")
+    merged = unclean_slots(cluster)
+    with patch.object(cluster.node(2).sharding.replication.gate, "_serves", lambda name, key: False):
+        cluster.heal()
+        cluster.wait(lambda: cluster.world.log.leader)
+        cluster.stop(2)
+    cluster.start(2)
+    settle(cluster)
+    assert (cluster.ask(1, "GET", key), merged) == (b"kept", set())
+
+
+@both
+def test_a_single_failure_logs_no_merge(sharding):
+    bank = Bank(sharding)
+    merged = unclean_slots(bank)
+    fail_with_a_stale_write(bank)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(bank.first)
+    await_balances(bank, [100, 95, 105])
+    assert (merged, stat(bank, "hypercache_merged_writes"), stat(bank, "hypercache_stale_writes")) == (set(), 0, 1)
+
+
+def lose_the_successors(bank):
+    fail_with_a_stale_write(bank)
+    await_agreement(bank, bank.first)
+    restart(bank, bank.second, bank.third, durable=False)
+    await_in_sync(bank, bank.second, bank.third)
+
+
+@both
+def test_a_merge_is_logged_and_counted(sharding):
+    bank = Bank(sharding)
+    lose_the_successors(bank)
+    merged = unclean_slots(bank)
+    bank.start(bank.first)
+    await_balances(bank, [70, 130, 100])
+    assert (len(merged), stat(bank, "hypercache_merged_writes")) == (1, 3)
+
+
+def test_a_merged_copy_is_not_in_sync_before_the_other_replicas_have_its_writes():
+    bank = Bank("on")
+    lose_the_successors(bank)
+    feed = bank.node(bank.second).sharding.replication.replicator.feeds[bank.third]
+    with patch.object(feed.window, "max_count", 0):
+        bank.start(bank.first)
+        bank.wait(lambda: bank.balances(bank.second) == [70, 130, 100])
+        bank.run(2.0)
+        assert not bank.state.members[bank.first].may_be_primary
+    bank.node(bank.second).sharding.replication.replicator.poke()
+    await_balances(bank, [70, 130, 100])
+
+
+def test_the_replica_that_was_last_in_sync_serves_first():
+    bank = Bank("on", size=7)
+    for number in bank.replicas:
+        bank.kill(number, durable=True)
+        bank.wait(lambda number=number: not bank.state.members[number].is_alive)
+        bank.run(0.5)
+    with patch("hypercache.roles.wiring.sharding.ShardingWiring.is_in_sync", lambda self: False):
+        bank.start(bank.first, bank.third)
+        assert bank.successor() == bank.third
+
+
+def test_a_report_of_being_in_sync_counts_only_in_its_ring_version():
+    cluster = SimulatedCluster(3)
+    version, log = cluster.state.ring_version, cluster.world.log
+    log.append(MemberLevel(3, 1, level=False))
+    assert log.machine.state.ring_version == version + 1
+    log.append(MemberLevel(3, 1, version=version))
+    assert not cluster.state.members[3].is_in_sync
+    log.append(MemberLevel(3, 1, version=version + 1))
+    assert cluster.state.members[3].is_in_sync
+
+
+def test_level_6_waits_for_a_node_that_may_have_stale_writes():
+    bank = Bank("on", "cluster.max_feature_level=5")
+    for number in (bank.second, bank.third):
+        bank.world.hosts[number].is_upgraded = True
+        restart(bank, number, durable=True)
+        await_in_sync(bank, number)
+    bank.world.hosts[bank.first].is_upgraded = True
+    fail_with_a_stale_write(bank)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(bank.first)
+    await_balances(bank, [100, 95, 105])
+    assert (bank.state.feature_level, bank.state.failovers) == (6, {})
+
+
+def test_the_history_of_another_cluster_does_not_count():
+    bank = Bank("on")
+    fail_with_a_stale_write(bank)
+    await_agreement(bank, bank.first)
+    with patch("hypercache.replication._copies.copies.Copies._lineage", lambda self: bytes(8)):
+        bank.start(bank.first)
+        await_balances(bank, [70, 130, 100])
+
+
+def test_one_of_two_nodes_logs_that_it_serves_alone():
+    cluster = SimulatedCluster(2)
+    key, merged = cluster.key_of(2), unclean_slots(cluster)
+    cut_off(cluster, 1)
+    assert not merged
+    assert cluster.ask(1, "SET", key, 1) == b"OK"
+    cluster.run(0.01)
+    assert merged
