@@ -75,21 +75,18 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
 
 
 @pytest.mark.parametrize("level", [5, 0])
-@pytest.mark.parametrize("victim", [2, 3])
-def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier(victim: int, level: int) -> None:
+def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier(level: int) -> None:
     cluster = TierCluster(3, f"cluster.max_feature_level={level}")
-    key = b"{%s}k" % cluster.key_of(1)
+    key, victim = b"{%s}k" % cluster.key_of(2), cluster.world.log.leader
     assert cluster.ask(1, "SET", key, "old") == b"OK"
     cluster.drain()
-    cluster.world.log.is_scripted = True
+    cluster.world.log.election_seconds = (6.0, 7.0)
     cut_off(cluster, victim)
     cluster.wait(lambda: cluster.node(victim).sharding.ring.suspects)
     assert cluster.ask(victim, "SET", key, "stale") == b"OK"
     assert cluster.state.members[victim].is_in_sync
     cluster.heal()
-    cluster.run(0.5)
-    cluster.world.log.is_scripted = False
-    cluster.run(10.0)
+    cluster.run(15.0)
     recover(cluster)
     assert set(cluster.ever_stored(key)) == {b"old"}
 
@@ -180,8 +177,9 @@ def test_discarded_changes_of_a_large_value_leave_the_queue() -> None:
     assert not cluster.world.hosts[old].queue_file.entries
 
 
-def test_the_primary_queues_an_independent_key_that_it_merges() -> None:
-    cluster, old = with_confirmed(b"k")
+@pytest.mark.parametrize("level", [5, 0])
+def test_the_primary_queues_an_independent_key_that_it_merges(level: int) -> None:
+    cluster, old = with_confirmed(b"k", f"cluster.max_feature_level={level}")
     cut_off(cluster, old)
     assert cluster.ask(old, "SET", "k", "merged") == b"OK"
     wait_until_down(cluster, old)

@@ -13,7 +13,7 @@ from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Stan
 from hypercache.store.replica import is_same_write
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
+    from collections.abc import Container, Iterable
 
     from hypercache.storage_tier.write_behind.queue import QueuedChange
     from hypercache.storage_tier.write_behind.queue_index import QueueIndex
@@ -34,8 +34,8 @@ class Release:
 
     def __init__(self, gate: ReplicaGate, index: QueueIndex, keyspace: Keyspace, copied: Container[Name]) -> None:
         self.released = 0  # the changes up to this number may be sent whatever happens to this node
-        # The number, stamp and deadline of each key's latest change after that, in order.
-        self.held: OrderedDict[Name, tuple[int, int, int]] = OrderedDict()
+        # The number and stamp of each key's latest change after that, in order.
+        self.held: OrderedDict[Name, tuple[int, int]] = OrderedDict()
         self._gate = gate
         self._index = index
         self._keyspace = keyspace
@@ -47,8 +47,8 @@ class Release:
         """Hold changes that have just got their numbers."""
         held = self.held
         for each in changes:
-            name, record = each.name, each.record
-            held[name] = each.number, record.stamp, record.deadline
+            name = each.name
+            held[name] = each.number, each.record.stamp
             held.move_to_end(name)
 
     def readable(self, written: int) -> int:
@@ -68,20 +68,17 @@ class Release:
             self._is_advancing = True
             self._release_all().addCallback(self._on_advanced)
 
-    def find_stale(self, has_served: Callable[[Store, bytes], bool]) -> list[Name]:
-        """Return the held changes that the cluster has not kept. Call it when this node is in sync again."""
+    def find_stale(self) -> list[Name]:
+        """Return the held changes whose keys have a later version. Call it when this node is in sync again."""
         self._returns += 1
         stale = []
-        for name, (_, stamp, deadline) in self.held.items():
+        for name, (_, stamp) in self.held.items():
             store, key = self._discardable_in(name), name[1]
             if store is None or key in (store.dirty or ()):
                 continue
             record = store.record(key)
             current = store.tombstone(key) if record is None else record.stamp
-            if is_same_write(stamp, current):
-                continue
-            # Catching up does not offer an expired record to the primary. At the tier it would delete the primary's version.
-            if current > stamp or (0 < deadline <= store.now_ms and not has_served(store, key)):
+            if current > stamp and not is_same_write(stamp, current):
                 stale.append(name)
         return stale
 

@@ -39,15 +39,14 @@ class ReplicaGate:
 
     Attributes:
         changed: called after `standing` or `has_returning_members` has changed.
-        returned: called before that if this node is in sync again after a failure or a restart. Its argument returns whether the
-            node served a key of a store until then.
+        returned: called before that if this node is in sync again after a failure or a restart.
     """
 
     def __init__(
         self, ring: RingView, serving: Serving, anti_entropy: AntiEntropy, copies: Copies, has_caught_up: Callable[[], bool]
     ) -> None:
         self.changed: Listeners[[]] = Listeners()
-        self.returned: Listeners[[Callable[[Store, bytes], bool]]] = Listeners()
+        self.returned: Listeners[[]] = Listeners()
         self.has_returning_members = False  # whether another ring member is not in sync
         self._ring = ring
         self._serving = serving
@@ -63,7 +62,8 @@ class ReplicaGate:
 
     def serves(self, store: Store, key: bytes) -> bool:
         """Return whether this node is a key's primary in the committed ring."""
-        return self._serves_in(self._ring.committed, store, key)
+        view = self._ring.committed.of(store.name)
+        return view.primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
 
     def maintain(self) -> None:
         """Let a node without slots return, because the cluster does not mark it as in sync. Call this periodically."""
@@ -71,7 +71,7 @@ class ReplicaGate:
         self._replicator.progress.check_soon()
         committed = self._ring.committed
         if self.standing is Standing.CATCHING_UP and not committed.slots_of(committed.table.length) and self._has_caught_up():
-            self._return(committed)
+            self._return()
             self._update()
 
     def when_replicated(self, done: Callable[[bool], None]) -> None:
@@ -105,26 +105,23 @@ class ReplicaGate:
         is_stuck = replicator.remote_eviction.unrelieved.get(node_id) != unrelieved.get(node_id)
         return node_id in self._ring.committed.live and replicator.peers.get(node_id) is watch.peer and not is_stuck
 
-    def _serves_in(self, view: View, store: Store, key: bytes) -> bool:
-        return view.of(store.name).primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
-
     def _ring_changed(self, old: View, new: View) -> None:
         if new.own_id not in new.live:
             # In a version that this node has skipped, it may have been down.
             is_up = new.own_id in new.syncing and new.version <= old.version + 1 and not self._ring.is_provisional
             self._has_failed |= not is_up
-        self._update(old)
+        self._update()
 
-    def _return(self, before: View) -> None:
+    def _return(self) -> None:
         self._has_failed = False
-        self.returned(partial(self._serves_in, before))
+        self.returned()
 
-    def _update(self, previous: View | None = None) -> None:
+    def _update(self) -> None:
         if self._copies.is_branch(self._ring.own_id):
             # Its writes may be discarded without a failover, even if it only steps down.
             self._has_failed = True
         elif self._has_failed and self._ring.is_in_sync:
-            self._return(previous or self._ring.committed)
+            self._return()
         committed, before = self._ring.committed, (self.standing, self.has_returning_members)
         self.standing = self._current_standing()
         self.has_returning_members = not committed.live.issuperset(committed.other_nodes())

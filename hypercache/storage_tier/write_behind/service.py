@@ -485,11 +485,11 @@ class WriteBehind(Sink):
                 self._buffered.setdefault(queued.name, queued)
         self._commit()
 
-    def _discard_stale(self, has_served: Callable[[Store, bytes], bool]) -> None:
+    def _discard_stale(self) -> None:
         """Remove the changes that were discarded or overwritten while this node was not in sync."""
         assert self._release is not None
         self._changes.drain()
-        for name in self._release.find_stale(has_served):
+        for name in self._release.find_stale():
             # A buffered change is the later version, and may build on the entry.
             if name not in self._buffered and name not in self._deltas:
                 del self._release.held[name]
