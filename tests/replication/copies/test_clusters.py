@@ -45,6 +45,7 @@ def unclean_slots(cluster):
 
 def assert_write_is_reported_lost(client):
     """The end of the partition may count as a further failure, for which WAIT replies 0 once more."""
+    client.replies.clear()
     first, second = (str(client.ask("WAIT", 1, 1000)).partition(" ")[0] for _ in range(2))
     assert (first in ("0", "UNKNOWN"), second) == (True, "UNKNOWN")
 
