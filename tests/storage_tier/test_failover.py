@@ -102,6 +102,17 @@ def test_a_silent_replica_holds_the_queue_until_it_is_marked_down() -> None:
     assert (cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == (b"v", 0)
 
 
+def test_a_replica_that_is_found_to_lack_changes_during_the_wait_is_resynced() -> None:
+    cluster = TierCluster(3, "replication.repair_interval=3600")
+    cluster.slow_down(1.2, [1], [3])
+    assert cluster.ask(1, "SET", cluster.key_of(1), "v") == b"OK"
+    cluster.run(0.6)
+    sharding = cluster.node(1).sharding
+    sharding.replication.anti_entropy._unsynced[3] = sharding.ring.view.tables
+    cluster.slow_down(0.0)
+    cluster.drain()
+
+
 def test_a_key_that_is_written_faster_than_the_replicas_acknowledge_still_reaches_the_tier() -> None:
     cluster = TierCluster(3)
     cluster.slow_down(0.1, [1], [2, 3])

@@ -66,10 +66,12 @@ class ReplicaGate:
         return view.primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
 
     def maintain(self) -> None:
-        """Let a node without slots return, because the cluster does not mark it as in sync. Call this periodically."""
-        # The end of a sync with a replica may wake nobody.
+        """Keep the waits going, and notice when a node without slots has caught up. Call this periodically."""
+        # A wait may have begun while no sync was possible, and the end of a sync may wake nobody.
+        self._resync()
         self._replicator.progress.check_soon()
         committed = self._ring.committed
+        # The cluster does not mark such a node as in sync.
         if self.standing is Standing.CATCHING_UP and not committed.slots_of(committed.table.length) and self._has_caught_up():
             self._return()
             self._update()
@@ -84,8 +86,7 @@ class ReplicaGate:
             replicator.progress.wait(lambda: not replicator.changes.script_suspended(), partial(self.when_replicated, done))
             return
         replicator.request_acks()
-        for node_id in list(replicator.peers):
-            self._anti_entropy.resync_if_lacking(node_id)
+        self._resync()
         watches = [AckWatch(peer, follows_position=True) for peer in replicator.peers.values()]
         unrelieved = replicator.remote_eviction.unrelieved.copy()
 
@@ -95,6 +96,10 @@ class ReplicaGate:
             return self.standing is not Standing.IN_SYNC or not any(self._is_awaited(each, unrelieved) for each in watches)
 
         replicator.progress.wait(has_ended, lambda: done(self.standing is Standing.IN_SYNC))
+
+    def _resync(self) -> None:
+        for node_id in list(self._replicator.peers):
+            self._anti_entropy.resync_if_lacking(node_id)
 
     def _has_acknowledged(self, watch: AckWatch) -> bool:
         return watch.is_in_sync() and not self._anti_entropy.lacks_changes(watch.peer.node_id)
