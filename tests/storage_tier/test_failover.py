@@ -113,6 +113,14 @@ def test_a_replica_that_is_found_to_lack_changes_during_the_wait_is_resynced() -
     cluster.drain()
 
 
+def test_a_member_that_shares_no_slot_does_not_hold_the_queue() -> None:
+    cluster = TierCluster(3, "replication.replicas=1")
+    sharding = cluster.node(1).sharding
+    sharding.replication.anti_entropy._unsynced[3] = sharding.ring.view.tables
+    assert cluster.ask(1, "SET", cluster.key_of(1), "v") == b"OK"
+    cluster.drain()
+
+
 def test_a_key_that_is_written_faster_than_the_replicas_acknowledge_still_reaches_the_tier() -> None:
     cluster = TierCluster(3)
     cluster.slow_down(0.1, [1], [2, 3])
@@ -221,7 +229,7 @@ def test_a_merge_of_two_nodes_through_the_tier_is_reported() -> None:
     key, merged = cluster.key_of(1), list[str]()
     assert cluster.ask(1, "SET", key, "old") == b"OK"
     cluster.drain()
-    cluster.node(2).sharding.replication.copies.unclean.subscribe(lambda store, slots: merged.append(store))
+    cluster.tier(2).backfill.merging.subscribe(lambda store, slots: merged.append(store))
     cluster.pause(2)
     cut_off(cluster, 1)
     assert cluster.ask(1, "SET", key, "new") == b"OK"

@@ -160,6 +160,9 @@ class AntiEntropy:
         }
         if jobs:
             self._resyncing[node_id] = jobs
+        else:
+            # The two nodes share no slot.
+            self._unsynced.pop(node_id, None)
 
     def _resync_done(self, job: SyncJob, in_sync: bool) -> None:
         node_id = job.node_id
