@@ -135,7 +135,7 @@ class CopiesLoad:
         commands: list[Command] = [] if client.has_selected else [(b"SELECT", scenario.store.encode())]
         commands += transaction.commands(rng, as_script=scenario.mode is not Mode.AUTO and rng.random() < 0.3)
         last = len(commands) - 1
-        if scenario.eviction and rng.random() < 0.3:
+        if scenario.eviction and not transaction.is_at_source and rng.random() < 0.3:
             commands.append(self.filler())
         waits = scenario.replicas > 1 and not transaction.is_at_source and rng.random() < 0.5
         if waits:

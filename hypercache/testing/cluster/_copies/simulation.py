@@ -183,7 +183,9 @@ class _Run:
         elif scenario.mode is Mode.CROSS_SLOT:
             operator.require(source, "MSETNX", "a", 1, "b", 1, store=scenario.store)
         if scenario.eviction:
-            self._ask(source, [self.load.filler() for _ in range(_FILLERS_COUNT)])
+            # A standby does not evict, so its copy must fit.
+            count = _FILLERS_COUNT * 2 // 3 if scenario.source_nodes else _FILLERS_COUNT
+            self._ask(source, [self.load.filler() for _ in range(count)])
         if scenario.source_nodes:
             operator.require(source, REMOTE, "ADD", NAME, *(host.address for host in self.world.hosts.values()))
             operator.await_streaming()
