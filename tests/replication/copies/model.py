@@ -7,6 +7,7 @@ has ended without it or if it was made on a branch.
 from __future__ import annotations
 
 from bisect import bisect
+from collections import deque
 from itertools import combinations
 from typing import NamedTuple
 
@@ -74,12 +75,12 @@ class State(NamedTuple):
 
 
 def explore(budget):
-    """Return the number of states. Raises ViolationError with the path to a violation."""
+    """Return the number of states. Raises ViolationError with the shortest path to a violation."""
     follower = Copy(Epochs.of(1), role=Role.FOLLOWER)
     start = State((Node(follower.promoted(1)), Node(follower), Node(follower)), budget)
-    seen, todo = {start: None}, [start]
+    seen, todo = {start: None}, deque([start])
     while todo:
-        state = todo.pop()
+        state = todo.popleft()
         try:
             for label, step in steps(state):
                 after = _renumbered(_promising(step))
