@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 if {"--cluster", "--copies", "--dataplane", "--standby"} & set(sys.argv):
-    import hypercache.testing.few_slots  # noqa: F401 - must precede all imports that read the slot count, in every worker process
+    import hypercache.testing.few_slots  # noqa: F401 - must precede all imports that read the slot count
 
 from hypercache.testing.command import main
 from hypercache.testing.sim.seeds import discard_logs

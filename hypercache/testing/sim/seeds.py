@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import multiprocessing
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
@@ -22,7 +23,9 @@ def run_seeds(
     if jobs == 1:
         yield from map(attempt, seeds)
         return
-    with multiprocessing.get_context("spawn").Pool(jobs, discard_logs) as pool:
+    # A worker does not run the main module of a package, and must have as many slots for a seed to be repeatable.
+    few_slots = sys.modules.get("hypercache.testing.few_slots")
+    with multiprocessing.get_context("spawn").Pool(jobs, few_slots.start_worker if few_slots else discard_logs) as pool:
         yield from pool.imap_unordered(attempt, seeds, chunksize=8)
 
 
