@@ -96,7 +96,7 @@ class CopyGate:
     def is_unannounced(self, link: PeerLink) -> bool:
         """Return True if this node cannot judge a member's writes yet, and so exchanges no data with it."""
         has_restarted = link.boot > (self._failover.boot_of(link.node_id) or link.boot)
-        return self._is_early(link.node_id) or (has_restarted and link.node_id in self._ring.committed.live)
+        return has_restarted or self._is_early(link.node_id)
 
     def _is_early(self, node_id: int) -> bool:
         """Return True if a member's failover is running, or one of the two nodes has yet to learn of its own failure."""

@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
@@ -264,3 +265,20 @@ def test_one_of_two_nodes_logs_that_it_serves_alone():
     assert cluster.ask(1, "SET", key, 1) == b"OK"
     cluster.run(0.01)
     assert merged
+
+
+def test_a_node_that_has_stepped_down_is_not_trusted_after_its_restart():
+    bank = Bank("on")
+    bank.world.log.transfer(bank.world.log.members[bank.world.log.leader], bank.second)
+    bank.run(1.0)
+    # Neither its absence nor its next boot is recorded in time.
+    with patch.object(Reconciler, "_lead"):
+        bank.stop(bank.first, durable=True)
+        bank.transfer(bank.second, 1, 2, 5)
+        bank.partition([bank.first], [bank.second, bank.third])
+        bank.start(bank.first)
+        bank.wait(lambda: bank.first in bank.serving())
+        bank.transfer(bank.first, 0, 1, 30)
+        bank.heal()
+        bank.run(3.0)
+    await_balances(bank, [100, 95, 105])
