@@ -19,9 +19,9 @@ from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
-from hypercache.replication._legacy.partition_fence import PartitionFence
-from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
-from hypercache.replication._legacy.stale_writes import StaleWrites
+from hypercache.replication._copies.branches import BranchWatch
+from hypercache.replication._copies.copies import Copies
+from hypercache.replication._copies.rule import Copy
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
@@ -138,7 +138,7 @@ def a_transaction_is_replicated_change_by_change() -> list[Any]:
 
 @mutant
 def stale_writes_are_merged_key_by_key() -> list[Any]:
-    return [patch.object(StaleWrites, "_is_stale", lambda *given: False)]
+    return [patch.object(Copy, "replaces", lambda *given: False)]
 
 
 @mutant
@@ -184,7 +184,7 @@ def a_stop_does_not_wait_for_large_changes() -> list[Any]:
 
 @mutant
 def a_restart_forgets_the_failovers() -> list[Any]:
-    return [patch.object(RecordedFailovers, "records", {})]
+    return [patch.object(Copies, "_saved_tables", lambda self: {})]
 
 
 @mutant
@@ -240,7 +240,7 @@ def scripts_write_without_a_majority() -> list[Any]:
 
 @mutant
 def minority_writes_are_merged() -> list[Any]:
-    return [patch.object(PartitionFence, "changed", lambda *given: None)]
+    return [patch.object(BranchWatch, "changed", lambda *given: None)]
 
 
 @mutant

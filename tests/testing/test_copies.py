@@ -13,6 +13,7 @@ from hypercache.testing.cluster._copies.transactions import Key, Removal, Transa
 from hypercache.testing.cluster._copies.verdict import Verdict
 from hypercache.testing.cluster.world import World
 
+from .copies_mutants import MUTANTS
 from .subprocesses import run_module
 
 SEEDS = {
@@ -40,6 +41,12 @@ def test_transactions_stay_whole(kind: str) -> None:
 @pytest.mark.parametrize("first", range(0, SEEDS_LONG, 250))
 def test_transactions_stay_whole_for_very_many_seeds(first: int) -> None:
     run_module("hypercache.testing", "--copies", "--seeds", f"{first}-{first + 249}")
+
+
+@pytest.mark.deterministic
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_planted_fault_is_found(name: str) -> None:
+    assert int(run_module("tests.testing.copies_runs", name))
 
 
 @pytest.mark.deterministic

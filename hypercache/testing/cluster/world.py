@@ -99,7 +99,7 @@ class World:
 
     def add(self, ahead: float) -> Host:
         """Start a new node that joins the others."""
-        host = self._add_host(ahead, member=False)
+        host = self._add_host(self.log.ahead + ahead, member=False)
         host.start()
         return host
 

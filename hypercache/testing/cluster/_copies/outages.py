@@ -129,6 +129,4 @@ class Outages:
                 self._troubled().merged.update(slots_in(slots))
 
         assert host.node is not None
-        copies = getattr(host.node.sharding.replication, "copies", None)
-        if copies is not None:
-            copies.unclean.subscribe(merged)
+        host.node.sharding.replication.copies.unclean.subscribe(merged)

@@ -61,6 +61,8 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     has_tier: bool = False
     repair_interval: int = 10
     window: int = 200
+    outbox: int = 0  # ``replication.outbox``, so small that it overflows; 0 for the default
+    out_after: int = 0  # ``raft.out_after``, so short that a failed node loses its slots; 0 for the default
     # The keys
     types: tuple[str, ...] = TYPES
     groups: int = 3  # how many groups of keys are written at a time
@@ -138,4 +140,6 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         older_files=rng.choice((0.0, 0.4)),
         groups=rng.choice((3, 10, 20)),
         group_transactions=rng.choice((6, 12, 30)),
+        outbox=8 if chance(0.15) and not is_held else 0,
+        out_after=3 if chance(0.15) and not is_held else 0,
     )

@@ -303,6 +303,10 @@ def _settings(scenario: CopiesScenario) -> list[str]:
     if "age" in scenario.faults:
         # Until the next heartbeat, a step would look like a clock that is ahead.
         settings.append("replication.clock_skew_max=3600")
+    if scenario.outbox:
+        settings.append(f"replication.outbox={scenario.outbox}")
+    if scenario.out_after:
+        settings.append(f"raft.out_after={scenario.out_after}")
     if scenario.has_tier:
         settings.append("persistence.mode=storage")
     if scenario.held:

@@ -1,0 +1,60 @@
+"""Faults of release 0.5.0, planted again. The general check must find each."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import patch
+
+from hypercache.changes.stamps import origin_of
+from hypercache.replication._branch_notices import BranchNotices
+from hypercache.replication._copies import gate
+from hypercache.replication.sync._screening import IndependentKeys
+from hypercache.roles.wiring.sharding import ShardingWiring
+from hypercache.slots import has_hash_tag
+from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
+
+from .planting import Mutants
+
+MUTANTS = mutant = Mutants()
+
+
+def _only_the_senders_stamps_are_judged() -> list[Any]:
+    real = gate.CopyGate._accepts
+
+    def accepts(self: gate.CopyGate, node_id: int, report: Any, name: str, versions: Any, **named: Any) -> bool:
+        return real(self, node_id, report, name, [each for each in versions if origin_of(each[1]) == node_id], **named)
+
+    return [patch.object(gate.CopyGate, "_accepts", accepts)]
+
+
+@mutant
+def only_keys_with_braces_share_a_transaction() -> list[Any]:
+    return [patch.object(IndependentKeys, "__contains__", lambda self, key: not has_hash_tag(key))]
+
+
+@mutant
+def the_expiry_of_a_stale_write_is_merged() -> list[Any]:
+    return _only_the_senders_stamps_are_judged()
+
+
+@mutant
+def wait_misses_a_second_outage() -> list[Any]:
+    return [patch.object(BranchNotices, "announce", lambda self: None), patch.object(ShardingWiring, "is_branch", lambda *_: False)]
+
+
+@mutant
+def a_store_with_a_tier_merges_all_writes() -> list[Any]:
+    return [patch.object(gate, "merges_all_writes", lambda store: store.backing is not None)]
+
+
+@mutant
+def the_tier_gets_writes_that_no_replica_has() -> list[Any]:
+    return [
+        patch.object(ReplicaGate, "when_replicated", lambda self, done: done(True)),
+        patch.object(ReplicaGate, "_current_standing", lambda self: Standing.IN_SYNC),
+    ]
+
+
+@mutant
+def the_writes_of_a_former_source_are_merged() -> list[Any]:
+    return _only_the_senders_stamps_are_judged()
