@@ -9,7 +9,7 @@ from hypercache.testing.cluster.standby.accounts import Accounts
 from hypercache.testing.cluster.standby.ledger import Ledger
 from hypercache.testing.cluster.standby.link import load_balancer
 from hypercache.testing.cluster.standby.mixed_writes import BRIEF_TTL_MS, MixedWrites
-from hypercache.testing.cluster.standby.pair import NAME, REMOTE, Pair
+from hypercache.testing.cluster.standby.pair import NAME, REMOTE, Pair, is_error
 from hypercache.testing.raft.invariants import InvariantError
 
 if TYPE_CHECKING:
@@ -37,7 +37,12 @@ class Stage(Pair):
             self.ledger.spares_standby = True
         self.run(_FILL_SECONDS)
         addresses = [host.address for host in self.standby.hosts.values()]
-        self.require(self.source, REMOTE, "ADD", NAME, *self.random.choice((addresses, [load_balancer(self.standby)])))
+        command = (REMOTE, "ADD", NAME, *self.random.choice((addresses, [load_balancer(self.standby)])))
+        # A read of the simulated log fails if an entry is committed meanwhile, as after a store's first key.
+        if "has no leader" in str(reply := self.ask(self.source, *command)):
+            self.require(self.source, *command)
+        elif is_error(reply):
+            self.violated(f"ADD fails: {reply}")
         if self.ledger is not None:
             self.ledger.spares_standby = False
 
