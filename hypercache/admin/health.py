@@ -188,7 +188,8 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
 def _unsynced_reasons(cluster: dict[str, Any], members: list[dict[str, Any]]) -> Iterator[Reason]:
     """Yield the ring members that run and are not in sync, unless their own reports say that they are not ready."""
     ring = {each["id"] for each in cluster.get("ring", ())}
-    for member in members:
+    # A single node has nothing to catch up on.
+    for member in members if len(ring) > 1 else ():
         is_running = member["id"] in ring and member["state"] in ("up", "joining", "leaving")
         if is_running and not member["level"] and not (member["report"] or {}).get("not_ready"):
             yield WARNING, f"{member_name(member)} is not in sync", "wait until it has caught up; its log shows the progress"

@@ -58,10 +58,10 @@ def test_a_node_that_is_not_ready_degrades_the_cluster_in_any_state(state):
     assert (health["verdict"], health["reasons"][0]["text"]) == ("degraded", "n1 is not ready: it is catching up")
 
 
-@pytest.mark.parametrize(("ring", "verdict"), [([{"id": 1}], "degraded"), ([], "healthy")])
+@pytest.mark.parametrize(("ring", "verdict"), [([1, 2], "degraded"), ([1], "healthy"), ([2, 3], "healthy")])
 def test_a_ring_member_that_is_not_in_sync_degrades_the_cluster_without_a_report(ring, verdict):
     member = HEALTHY["members"][0] | {"level": False, "report": None, "report_error": "earlier release"}
-    assert assess(HEALTHY | {"ring": ring, "members": [member]})["verdict"] == verdict
+    assert assess(HEALTHY | {"ring": [{"id": each} for each in ring], "members": [member]})["verdict"] == verdict
 
 
 @pytest.mark.parametrize("event", [Event.FORK_FOUND, Event.DUPLICATE_FOUND, Event.CLOCK_AHEAD, Event.CUT_OFF])

@@ -80,6 +80,15 @@ def test_a_restart_with_the_data_is_no_loss(numbers, settings):
     assert ([losses(cluster, each) for each in (1, 2, 3)], cluster.state.data_losses) == ([{}] * 3, 0)
 
 
+@pytest.mark.parametrize("durable", [False, True])
+def test_keys_from_before_level_6_count_after_the_raise(durable):
+    cluster = with_store(SimulatedCluster(3, HELD_AT_5))
+    assert ask(cluster, "HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") == 6
+    cluster.run(0.2)
+    restart(cluster, 1, 2, 3, durable=durable)
+    assert losses(cluster) == ({} if durable else {"single": (SLOTS, 0, 0)})
+
+
 def test_every_node_shows_a_loss_also_after_its_restart():
     cluster = with_store(SimulatedCluster(3))
     restart(cluster, 3)

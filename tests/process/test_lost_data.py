@@ -1,0 +1,53 @@
+"""What the log, ``status``, ``doctor`` and the metrics say after a real node has restarted."""
+
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from click.testing import CliRunner
+
+from hypercache.cli import main
+from tests.released.nodes import Node, stop, until
+
+pytestmark = pytest.mark.process
+
+LOST = "store default: all copies of 16,384 slots were lost"
+
+
+@pytest.mark.parametrize(
+    ("mode", "end", "text"),
+    [
+        ("none", stop, LOST),
+        ("log", Node.kill, ""),
+        ("snapshot", stop, ""),
+        ("snapshot", Node.kill, "store default: 16,384 slots may have lost keys"),
+    ],
+)
+def test_a_restart_is_reported_if_it_has_lost_data(tmp_path, mode, end, text):
+    node = Node(tmp_path / "node", settings=[f"persistence.mode={mode}", "log.level=debug"])
+
+    def run(command):
+        return CliRunner().invoke(main, [command, "--admin", f"127.0.0.1:{node.admin}"], catch_exceptions=False).output
+
+    try:
+        node.start()
+        node.wait_ready()
+        with node.client() as client:
+            client("SET", "key", "1")
+            until(lambda: "these stores have keys: default" in node.log.read_text())
+            if mode == "snapshot":
+                client("SAVE")
+        end(node)
+        node.start()
+        node.wait_ready()
+        until(lambda: text in node.log.read_text())
+        for output in (run("status"), run("doctor")):
+            assert text in output
+            assert ("restore a backup" in output) is bool(text)
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{node.admin}/metrics", timeout=30) as response:
+            assert f'hypercache_store_lost_slots{{store="default"}} {16384.0 * (text == LOST)}' in response.read().decode()
+        if text:
+            with node.client() as client:
+                assert client("HYPERCACHE.STORE", "RECOVER", "default", "ACCEPT-LOSS") == b"OK"
+        assert "health: healthy" in run("status")
+    finally:
+        node.kill()
