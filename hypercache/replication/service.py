@@ -143,7 +143,7 @@ class Replication:
             rate=settings.rebalance_rate,
             awaited=self._awaited,
             holds_back=self.recorded_failovers.holds_back,
-            has_branch=lambda: self.copies.is_unattached(),
+            is_unattached=lambda: self.copies.is_unattached(),
         )
         self.groups = SyncGroups(
             self.replicator.ring,

@@ -11,7 +11,6 @@ from twisted.logger import Logger
 from hypercache.cluster_state.sharding import is_async
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
-from hypercache.replication._copies.epochs import Epochs
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
@@ -295,7 +294,7 @@ class Copies:
             unknown = reduce(or_, map(with_data, self.names_of(name)), 0) & each.table.where(lambda copy: not copy.history)
             # The queue has only writes that this node has made as a primary.
             epoch = own.synced_until - 1 if self._has_queue and own.synced_until else UNKNOWN_EPOCH
-            each.update(unknown, lambda _, epoch=epoch: Copy(Epochs.of(epoch), is_loaded=True))  # type: ignore[misc]
+            each.begin_loaded(unknown, epoch)
         self._unknown = {}
         self.began_empty = not any(copy.history for each in self.stores.values() for copy in each.table.entries)
         for node_id in list(self.reports.by_node):

@@ -50,6 +50,10 @@ class StoreCopies:
         view, count = self.placement.view, self.placement.count
         self.update(view.has(count), lambda _: Copy(Epochs.of(view.version), role=Role.FOLLOWER))
 
+    def begin_loaded(self, slots: int, epoch: int) -> None:
+        """Begin the history of slots whose data was loaded without one."""
+        self.update(slots, lambda _: Copy(Epochs.of(epoch), is_loaded=True))
+
     def add_unknown(self, slots: int) -> None:
         """Record writes without a history in the copies that are not attached."""
         self.update(slots, lambda copy: copy.written_in(UNKNOWN_EPOCH))
@@ -139,7 +143,7 @@ class StoreCopies:
             self.update(slots, Copy.detached)
             return
         for other, some in theirs.among(slots & theirs.where(lambda copy: copy.role is Role.BRANCH)):
-            self.update(some & self.table.where(lambda copy, other=other: copy.accepts_writes_of(other)), Copy.detached)  # type: ignore[misc]
+            self.update(some & self.table.where(partial(Copy.accepts_writes_of, other=other)), Copy.detached)
 
     def not_awaited(self, theirs: SlotCopies, others: Sequence[SlotCopies], slots: int) -> int:
         """Return those of some slots that this node can begin to serve without a member. ``others`` are the reachable copies."""

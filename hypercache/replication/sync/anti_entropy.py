@@ -56,7 +56,7 @@ class AntiEntropy:
 
     Args:
         rate: bandwidth limit for both directions together, in bytes per second; 0 for none.
-        has_branch: returns whether this node has written to the slots of other primaries, and has not synced them since.
+        is_unattached: returns whether this node may have writes that the primaries would discard.
 
     Attributes:
         pace: the rate limiter.
@@ -79,7 +79,7 @@ class AntiEntropy:
         rate: int,
         awaited: Callable[[str], int] = none_awaited,
         holds_back: Callable[[int], bool] = lambda node_id: False,
-        has_branch: Callable[[], bool] = bool,
+        is_unattached: Callable[[], bool] = bool,
     ) -> None:
         self.keyspace = keyspace
         self.replicator = replicator
@@ -92,7 +92,7 @@ class AntiEntropy:
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self.completed: Listeners[[SyncJob]] = Listeners()
-        self._has_branch = has_branch
+        self._is_unattached = is_unattached
         self._served: dict[int, int] = {}
         # The jobs that `meet` has started and that are still running, by member.
         self._resyncing = replicator.resyncs
@@ -212,7 +212,7 @@ class AntiEntropy:
     def is_behind(self) -> bool:
         """Return True if this node may have writes that the primaries discard."""
         committed = self.replicator.ring.committed
-        return committed.own_id not in committed.live or self._has_branch()
+        return committed.own_id not in committed.live or self._is_unattached()
 
     def is_syncing(self, node_id: int) -> bool:
         """Return True if a sync with the member is running."""
