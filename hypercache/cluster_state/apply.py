@@ -64,6 +64,7 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.state import ControlState, Level
 from hypercache.errors import MalformedMessageError
+from hypercache.releases import COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -107,18 +108,19 @@ def apply_configuration(state: ControlState, voters: tuple[int, ...], learners: 
 def _versioned(before: ControlState, effect: Effect, index: int) -> Applied:
     state = effect.state
     if state is not before:
-        ring = before.ring_version + (_ring(before) != _ring(state))
+        ring = before.ring_version + (_ring(before, before.feature_level) != _ring(state, before.feature_level))
         state = msgspec.structs.replace(state, version=before.version + 1, ring_version=ring)
     return Applied(state, Outcome(effect.code, effect.text, index, state.version), effect.forget)
 
 
-def _ring(state: ControlState) -> tuple[object, ...]:
+def _ring(state: ControlState, level: int) -> tuple[object, ...]:
     """Return the inputs of ``ring_version``: all that slot placement, primaries, epochs and HashRingUpdate depend on."""
     members = {node_id: (member.address, member.state, member.gone, member.is_in_sync) for node_id, member in state.members.items()}
     stores = [store for store in state.stores.values() if store.level is Level.QUORUM]
     quorum = {store.name: (store.created_index, store.accepted_index) for store in stores}
     # A restart ends a primary's epoch, even if the node becomes the primary again.
-    boots = {node_id: member.boot for node_id, member in state.members.items()} if state.has_quorum else {}
+    has_epochs = state.has_quorum or level >= COPY_HISTORIES_LEVEL
+    boots = {node_id: member.boot for node_id, member in state.members.items()} if has_epochs else {}
     return state.ring, state.plan, state.longest_list(), members, quorum, boots
 
 

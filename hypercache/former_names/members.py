@@ -220,6 +220,7 @@ RENAMED: Final = {
     "replication.stream.batched_acks": {"JointAnswers": "BatchedAcks", "take_answers": "handle_batched_acks"},
     "replication.stream.feed": {"Run": "Batch"},
     "replication.stream.full_copy": {"BaseCopy": "FullCopy"},
+    "replication._legacy.recorded_failovers": {"LocalLog": "replication._local_log:LocalLog"},
     "replication._legacy.stale_writes": {"versions_of": "replication.sync._screening:versions_of"},
     "replication.sync.anti_entropy": {"Leveller": "AntiEntropy"},
     "replication.sync.catch_up": {"CatchingUp": "CatchUp"},

@@ -109,7 +109,7 @@ class RingView:
         replicas = {name: state.replicas_of(name) for name in names if is_async(state, name)}
         own = state.members.get(self.own_id)
         is_outdated = own is not None and own.boot != self._boot
-        # The restart of a node that was not in sync is recorded without a new ring version.
+        # Below level 6, the restart of a node that was not in sync is recorded without a new ring version.
         is_confirmed = self._is_outdated and not is_outdated
         exclusive = {name for name in state.layout.unsharded if not (self._serves_alone and tolerates_partitions(state, name))}
         known = before.version, self._replicas, self._is_outdated, self._exclusive

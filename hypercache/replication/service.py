@@ -12,7 +12,7 @@ from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.gate import CopyGate
 from hypercache.replication._copies.relay import Relay
-from hypercache.replication._legacy.recorded_failovers import LocalLog, RecordedFailovers
+from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication._legacy.switch import GateSwitch
 from hypercache.replication.full_mesh import FullMesh
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.config import ReplicationSettings
     from hypercache.net.tracing import Tracer
+    from hypercache.replication._local_log import LocalLog
     from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace

@@ -7,10 +7,19 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from hypercache.cluster_state.commands import AcceptLoss, Code, CreateStore, DropStore, EmptyStore, EndPlan, MemberLevel
+from hypercache.cluster_state.commands import (
+    AcceptLoss,
+    Code,
+    CreateStore,
+    DropStore,
+    EmptyStore,
+    EndPlan,
+    FoundCluster,
+    MemberLevel,
+)
 from hypercache.cluster_state.ring_actions import PlanProgress, next_ring_action
 from hypercache.cluster_state.state import Level, StoreDefinition, decode_state, encode_state
-from tests.cluster_state.plane import founded, node
+from tests.cluster_state.plane import CLUSTER, Plane, founded, node
 from tests.cluster_state.test_ring_actions import PLAN, cluster
 
 if TYPE_CHECKING:
@@ -76,6 +85,16 @@ def test_member_restart_bumps_the_ring_version_if_quorum_stores_exist() -> None:
     plane.apply(node(2, boot=4))
     plane.apply(node(2, boot=5))
     assert plane.state.ring_version == ring + 3
+
+
+def test_member_restart_bumps_the_ring_version_from_level_6_on() -> None:
+    plane = Plane()
+    plane.apply(FoundCluster(CLUSTER, node(1), feature_level=6))
+    plane.apply(node(2))
+    ring = plane.state.ring_version
+    plane.apply(node(2, boot=2))
+    plane.apply(node(2, boot=3))
+    assert plane.state.ring_version == ring + 2
 
 
 def test_recreating_a_store_bumps_the_ring_version() -> None:

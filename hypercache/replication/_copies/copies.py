@@ -156,9 +156,9 @@ class Copies:
         return not self.is_enabled or (bool(self.stores) and not any(each.unserved for each in self.stores.values()))
 
     def must_step_down(self) -> bool:
-        """Return True if this node is the primary of a branch, and another replica is in sync."""
+        """Return True if this node has a branch that it cannot compare while it is in sync."""
         is_current = self._ring.view is self._ring.committed and not self._failover.pending
-        return is_current and any(_blocked(each) for each in self.stores.values())
+        return is_current and any(_blocked(each) or each.former_branches for each in self.stores.values())
 
     def unmet(self, group: str) -> int | None:
         """Return the slots that the stores of a sync group must compare with their primaries; None below the feature level."""
@@ -236,10 +236,10 @@ class Copies:
         report, invalid = self.reports.by_node.get(job.node_id), self._invalid.pop(job, 0)
         if report is None or not job.slots or self._ring.view is not self._ring.committed:
             return
-        slots, compared = flags_of(job.slots) & ~invalid, set(job.stores)
+        slots, omitted = flags_of(job.slots) & ~invalid, set(self._anti_entropy.store_names()).difference(job.stores)
         self._split_off(report.copies.names)
         for name, each in self.stores.items():
-            if compared.issuperset(self.names_of(name)):
+            if omitted.isdisjoint(self.names_of(name)):
                 each.compared(job.node_id, report.copies.of(name), slots)
         self.refresh(is_urgent=False)
 
@@ -320,16 +320,17 @@ class Copies:
     def _add_entries(self) -> None:
         """Give each store with a placement or a sync group of its own an entry, and drop the entries that say nothing more."""
         state, shared = self._state(), self.stores[OTHER_STORES]
-        named = (name for name in state.stores if is_async(state, name) and state.replicas_of(name) != state.replicas)
+        named = (name for name in state.stores if state.replicas_of(name) != state.replicas)
         special = {*named, *self._ring.committed.stores, *self._groups.separate_stores}
         self._split_off(special)
-        for name in self.stores.keys() - special - {OTHER_STORES}:
-            if self.stores[name].table.entries == shared.table.entries or not is_async(state, name):
+        for name in self.stores.keys() - {OTHER_STORES}:
+            if not is_async(state, name) or (name not in special and self.stores[name].table.entries == shared.table.entries):
                 del self.stores[name]
 
     def _split_off(self, names: Iterable[str]) -> None:
         """Give those of some stores an entry that have none. A member has one if their history differs there."""
-        for name in sorted(set(names) - self.stores.keys()) if self.stores else ():
+        added = {name for name in names if name not in self.stores and is_async(self._state(), name)}
+        for name in sorted(added) if self.stores else ():
             shared = self.stores[OTHER_STORES]
             each = self.stores[name] = StoreCopies(shared.table, self._placement(name))
             each.owed = dict(shared.owed)

@@ -114,6 +114,10 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
             return replace(self, served=0)
         return replace(self, role=Role.BRANCH) if self.role is Role.FOLLOWER else self
 
+    def abandoned(self) -> Copy:
+        """Return a branch after its node has lost the slot, and has ceased to be in sync."""
+        return replace(self, role=Role.DETACHED, served=0)
+
     def following(self, primary: Copy, epoch: int) -> Copy:
         """Return it after it has become equal to the primary's copy, and the replicas in sync have what was merged from it."""
         opened = primary.open | Epochs.of(primary.open.last, epoch)

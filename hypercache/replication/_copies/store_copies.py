@@ -45,6 +45,11 @@ class StoreCopies:
         """The slots whose committed primary is this node, and that it does not serve yet."""
         return self.placement.owned & ~self.with_role(Role.PRIMARY)
 
+    @property
+    def former_branches(self) -> int:
+        """The branches of slots that this node no longer holds. It compares them only while it is not in sync."""
+        return self.with_role(Role.BRANCH) & ~self.placement.held
+
     def begin_in_sync(self) -> None:
         """Begin the history of a node that is in sync, in a new cluster or at a new feature level."""
         view, count = self.placement.view, self.placement.count
@@ -79,6 +84,7 @@ class StoreCopies:
         cut |= ALL_SLOTS ^ after.held
         self.update(cut, Copy.detached)
         self.update(moved, Copy.demoted)
+        self.update(0 if own in new.live else self.former_branches, Copy.abandoned)
         if new.version > old.version:
             self.update(ALL_SLOTS, lambda copy: copy.advanced(Epochs.of(old.version + 1, new.version)))
         for node_id in set(old.acting(after.count)) if moved & after.owned else ():

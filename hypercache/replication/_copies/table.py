@@ -73,42 +73,48 @@ class EncodedCopies:
 
     def __init__(self, data: bytes) -> None:
         try:
-            self._stores = msgspec.msgpack.decode(data, type=dict[str, list[tuple[Copy, bytes]]])
+            self._tables = msgspec.msgpack.decode(data, type=list[tuple[list[str], list[tuple[Copy, bytes]]]])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
-        self._decoded: dict[str, SlotCopies] = {}
+        self._positions = {name: position for position, (names, _) in enumerate(self._tables) for name in names}
+        self._decoded: dict[int | None, SlotCopies] = {}
 
     @property
     def names(self) -> Iterable[str]:
         """The stores that have a table."""
-        return self._stores.keys()
+        return self._positions.keys()
 
     def stores(self) -> dict[str, SlotCopies]:
         """Return all tables by store."""
-        return {name: self.of(name) for name in self._stores}
+        return {name: self.of(name) for name in self._positions}
 
     def of(self, store: str) -> SlotCopies:
         """Return the table of a store."""
-        name = store if store in self._stores else OTHER_STORES
-        if name not in self._decoded:
-            self._decoded[name] = SlotCopies(self.select(name, lambda _: True))
-        return self._decoded[name]
+        position = self._position_of(store)
+        if position not in self._decoded:
+            self._decoded[position] = SlotCopies(self.select(store, lambda _: True))
+        return self._decoded[position]
 
     def select(self, store: str, condition: Callable[[Copy], object]) -> list[tuple[Copy, int]]:
         """Return the entries of a store's table that meet a condition, without decoding the others."""
-        entries = self._stores.get(store) or self._stores.get(OTHER_STORES, [])
+        position = self._position_of(store)
+        entries = [] if position is None else self._tables[position][1]
         return [(copy, _unpacked(packed)) for copy, packed in entries if condition(copy)]
 
     def has(self, condition: Callable[[Copy], object]) -> bool:
         """Return True if any copy meets a condition."""
-        return any(condition(copy) for entries in self._stores.values() for copy, _ in entries)
+        return any(condition(copy) for _, entries in self._tables for copy, _ in entries)
+
+    def _position_of(self, store: str) -> int | None:
+        return self._positions.get(store, self._positions.get(OTHER_STORES))
 
 
 def encode(tables: Mapping[str, SlotCopies]) -> bytes:
-    """Encode tables by store as MessagePack. Each entry is a copy and the bitmap of its slots, compressed with zlib."""
-    return msgspec.msgpack.encode(
-        {name: [(copy, _packed(slots)) for copy, slots in table.entries.items()] for name, table in tables.items()}
-    )
+    """Encode tables by store as MessagePack, each distinct one once. An entry is a copy and the compressed bitmap of its slots."""
+    names: dict[tuple[tuple[Copy, bytes], ...], list[str]] = {}
+    for name, table in tables.items():
+        names.setdefault(tuple((copy, _packed(slots)) for copy, slots in table.entries.items()), []).append(name)
+    return msgspec.msgpack.encode([(stores, entries) for entries, stores in names.items()])
 
 
 @lru_cache(maxsize=_PACKED_MAX_COUNT)
@@ -116,6 +122,7 @@ def _packed(slots: int) -> bytes:
     return zlib.compress(int(slots.to_bytes(SLOTS).translate(_TO_DIGITS), 2).to_bytes(_BITMAP_BYTES))
 
 
+@lru_cache(maxsize=_PACKED_MAX_COUNT)
 def _unpacked(packed: bytes) -> int:
     try:
         bitmap = zlib.decompressobj().decompress(packed, _BITMAP_BYTES)

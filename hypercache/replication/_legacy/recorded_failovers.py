@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, Literal
 
 from hypercache.cluster_state.commands import ConfirmFailover
 from hypercache.cluster_state.failovers import is_undecided, may_serve
@@ -20,26 +20,11 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster_state.state import FailoverRecord, LogPosition, PastFailover
+    from hypercache.replication._local_log import LocalLog
     from hypercache.replication.sync.failover import Failover
 
     # The position up to which the log is durable; False if it is not, and None until that is known.
     _SyncResult = LogPosition | Literal[False] | None
-
-
-class LocalLog(Protocol):
-    """The log and the snapshot of this node's stores."""
-
-    def unsaved_since(self) -> int:
-        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
-
-    def data_since(self) -> int:
-        """Return the first boot whose data this node has kept through all restarts."""
-
-    def log_ends(self) -> Sequence[LogPosition]:
-        """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""
-
-    def sync(self, done: Callable[[bool], None]) -> None:
-        """Make all changes so far durable. ``done`` gets whether that succeeded."""
 
 
 class RecordedFailovers:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import ConfirmFailover, MemberLevel, ReportKeys
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
-    from hypercache.replication._legacy.recorded_failovers import LocalLog
+    from hypercache.replication._local_log import LocalLog
     from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier

@@ -6,9 +6,13 @@ from itertools import count
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.cluster_state.commands import MemberLevel
+from hypercache.cluster_state.commands import MemberLevel, SetWeight
+from hypercache.replication._copies.rule import Role
+from hypercache.replication._copies.table import ALL_SLOTS
+from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
@@ -282,3 +286,71 @@ def test_a_node_that_has_stepped_down_is_not_trusted_after_its_restart():
         bank.heal()
         bank.run(3.0)
     await_balances(bank, [100, 95, 105])
+
+
+def test_a_report_may_exceed_a_frame():
+    cluster = SimulatedCluster(3, "cluster.max_frame=1024")
+    for number in range(12):
+        name = f"{number}".rjust(60, "s")
+        assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", name, "REPLICAS", 1 + number % 2) == b"OK"
+    cluster.kill(3)
+    cluster.start(3)
+    await_in_sync(cluster, 3)
+    assert len(cluster.node(1).sharding.replication.copies._encode()) > 1024
+
+
+def test_stores_with_equal_copies_add_only_their_names_to_a_report():
+    cluster, sizes = SimulatedCluster(4), []
+    for number in range(5):
+        cluster.ask(1, "HYPERCACHE.STORE", "CREATE", f"s{number}", "REPLICAS", 2)
+        cluster.run(0.5)
+        sizes.append(len(cluster.node(1).sharding.replication.copies._encode()))
+    assert sizes[-1] - sizes[0] == 4 * len(" s1")
+
+
+def test_a_dropped_store_needs_no_sync():
+    cluster = SimulatedCluster(4)
+    cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "s")
+    cluster.run(0.5)
+    cluster.set_sharding("off", "s")
+    sync, syncs = AntiEntropy.sync, count()
+
+    def counted(*arguments, **named):
+        # An empty sync ends at once, so repeating it would stop the clock.
+        return sync(*arguments, **named) if next(syncs) < 100 else None
+
+    with patch.object(AntiEntropy, "sync", counted):
+        assert cluster.ask(1, "HYPERCACHE.STORE", "DROP", "s") == b"OK"
+        cluster.run(1.0)
+    assert next(syncs) < 100
+    cluster.wait(lambda: cluster.state.plan is None)
+    assert all(cluster.node(each).sharding.replication.copies.is_settled for each in cluster.running())
+
+
+def test_a_branch_ends_in_a_slot_that_its_node_has_lost():
+    cluster = SimulatedCluster(5, "cluster.sharding=on", "raft.out_after=6")
+    cluster.ask(2, "MSET", *(each for number in range(1500) for each in (number, 1)))
+    cut_off(cluster, 4)
+    for number in range(10):
+        cluster.send(4, "SET", f"x{number}", 1)
+    cluster.run(1.0)
+    assert cluster.node(4).sharding.replication.copies.has_branch()
+    cluster.wait(lambda: not cluster.state.in_ring(4))
+    cluster.world.log.append(SetWeight(2, 400))
+    cluster.run(3.0)
+    settle(cluster)
+    cluster.wait(lambda: cluster.state.in_ring(4) and cluster.state.plan is None)
+    for number in (4, 1):
+        client = cluster.client(number)
+        assert (client.ask("SET", cluster.key_of(number), 1), client.ask("WAIT", 2, 1000)) == (b"OK", 2)
+
+
+def test_a_node_steps_down_to_compare_a_branch_of_a_slot_that_it_does_not_hold():
+    cluster = SimulatedCluster(4)
+    copies = cluster.node(4).sharding.replication.copies
+    shared = copies.of("default")
+    shared.update(ALL_SLOTS ^ shared.placement.held, lambda copy: replace(copy, role=Role.BRANCH))
+    copies.refresh()
+    cluster.wait(lambda: not cluster.state.members[4].is_in_sync)
+    await_in_sync(cluster, 4)
+    assert not copies.has_branch()
