@@ -46,7 +46,7 @@ def _messages(row: Mapping[str, Any]) -> Iterator[LossMessage]:
         nodes = ", ".join(row["awaited"])
         yield LossMessage(
             f"{_slots(count)} may lack writes that only {nodes} can have",
-            f"start {nodes} with the same data directory; those writes are lost once the ring continues without it",
+            f"start {nodes} with the same data directory; those writes are lost once it is removed, or after raft.out_after",
             0,
         )
 

@@ -84,6 +84,8 @@ def map_database(state: ControlState, command: MapDatabase) -> Effect:
 
 def accept_loss(state: ControlState, command: AcceptLoss, index: int) -> Effect:
     """Accept the surviving data of a quorum store as complete."""
+    if command.name in state.stores and state.stores[command.name].level is Level.ASYNC:
+        return refused(state, Code.INVALID, f"store '{command.name}' has no reported loss to accept")
     known = _quorum_store(state, command.name)
     return known if isinstance(known, Effect) else _with_store(state, msgspec.structs.replace(known, accepted_index=index))
 

@@ -194,6 +194,7 @@ class Replication:
             is_skewed=is_skewed,
             merges_partitions=merges_partitions,
             is_enabled=lambda: not self.copies.is_enabled,
+            given_up=lambda: self.groups.given_up,
         )
 
     def _has_failed(self) -> bool:

@@ -9,7 +9,7 @@ from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.rule import Role
-from hypercache.replication._copies.table import OTHER_STORES
+from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES
 from hypercache.replication.sync._screening import merges_all_writes
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, slot_of
@@ -43,6 +43,7 @@ class BranchWatch(Sink):
         self._unmarked: dict[str, bytes] = {}  # the same as flags, as far as they are no branches yet
         self._has_branched = False
         copies.changed.subscribe(self._ring_changed)
+        replicator.ring.changed.subscribe(lambda old, new: None if copies.stores else self._ring_changed())
 
     @property
     def is_cut_off(self) -> bool:
@@ -80,6 +81,11 @@ class BranchWatch(Sink):
                 self._replicator.progress.wait(lambda: not changes.script_suspended(), self._stop_watching)
             return
         was_watching = bool(self._taken)
+        if not self._copies.stores:
+            # This boot is not recorded yet. With a majority elsewhere, its copies will be replaced.
+            if was_watching or not self._copies.is_enabled or self._voters() > _PAIR:
+                return
+            self._taken, self._unmarked = {OTHER_STORES: ALL_SLOTS}, {OTHER_STORES: ALL_SLOTS.to_bytes(SLOTS)}
         for name, each in self._copies.stores.items():
             committed = each.placement
             suspected = Placement(self._replicator.ring.view, name, committed.count)

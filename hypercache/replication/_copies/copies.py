@@ -88,13 +88,14 @@ class Copies:
         self._level = level
         self._files: CopyFiles | None = None
         self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
-        self._has_queue = self._has_run_without = False
+        self._has_queue = self._has_run_without = self._has_served_alone = False
         self._committed = ring.committed
         self._stepping_down: dict[int, int | None] = {}  # the members that have left the in-sync ones in order, with their boots
         self._boots: dict[int, int | None] = {}  # of the members in sync
         self._failing: dict[int, View] = {}  # `Failover.pending_views`
         self._agreed = 0  # the last epoch of the latest failover that has ended in agreement
         self._invalid: dict[SyncJob, int] = {}  # by running job, the slots whose comparison proves nothing
+        self._logged: set[str] = set()  # the entries of `stores` with an election in the log, until this node serves all its slots
         self._published: tuple[object, ...] = ()
         self._encoded = b""
         self._is_refreshing = self._is_due = self._has_elected = False
@@ -201,6 +202,7 @@ class Copies:
     def serve_alone(self, slots: dict[str, int]) -> None:
         """Log that one of two nodes has written to the other's slots, by entry of `stores`."""
         _log.warn("this node serves the slots of the other one; if that node serves them too, their writes are merged by stamp")
+        self._has_served_alone = True
         for entry, some in slots.items():
             for name in self.names_of(entry):
                 self.unclean(name, some)
@@ -295,6 +297,7 @@ class Copies:
             # The queue has only writes that this node has made as a primary.
             epoch = own.synced_until - 1 if self._has_queue and own.synced_until else UNKNOWN_EPOCH
             each.begin_loaded(unknown, epoch)
+            each.add_unknown(each.placement.held if self._has_served_alone else 0)
         self._unknown = {}
         self.began_empty = not any(copy.history for each in self.stores.values() for copy in each.table.entries)
         for node_id in list(self.reports.by_node):
@@ -366,6 +369,8 @@ class Copies:
             slots = 0 if awaited and each.placement.view.unsharded else each.unserved & ~awaited
             if slots and (slots := slots & ~_blocked(each) & ~self._in_failover(name, each)):
                 self._log_election(name, each, *each.serve(slots))
+            if not each.unserved:
+                self._logged.discard(name)
 
     def _in_failover(self, name: str, copies: StoreCopies) -> int:
         count = copies.placement.count
@@ -395,10 +400,10 @@ class Copies:
         if not elected:
             return
         self._has_elected = True
-        if copies.placement.has_replicas:
+        if copies.placement.has_replicas and entry not in self._logged:
+            self._logged.add(entry)
             _log.warn(
-                "this node serves {count} slots of {stores} although no replica was in sync; other copies are merged by stamp",
-                count=elected.bit_count(),
+                "this node serves slots of {stores} of which no replica was in sync; any other copies are merged by stamp",
                 stores=f"store {entry}" if entry else "the sharded stores",
             )
         for name in self.names_of(entry):

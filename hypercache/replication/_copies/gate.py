@@ -30,6 +30,13 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _PAIR: Final = 2
+_DISCARDED: Final = (
+    "node {node} has writes to store {store} from before its failover, or from a partition; they are discarded"
+)
+_MERGED: Final = (
+    "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction may be partly "
+    "overwritten"
+)
 
 
 class CopyGate:
@@ -73,7 +80,7 @@ class CopyGate:
         self._state = state
         self._is_skewed = is_skewed
         self._merges_partitions = merges_partitions
-        self._logged: set[tuple[int, str]] = set()  # the members and stores whose merge is in the log, until they are settled
+        self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
         copies.changed.subscribe(self.screen_all)
         copies.reports.received.subscribe(self._screen)
 
@@ -191,7 +198,9 @@ class CopyGate:
             else:
                 is_refused = True
         discarded = discard(self._replicator, store, stale, lambda key: self._serves(name, key)) if stale else 0
-        self.discarded += discarded
+        if discarded:
+            self.discarded += discarded
+            self._warn_once(node_id, name, _DISCARDED)
         if is_refused or discarded < len(stale):
             return False
         if merged:
@@ -238,12 +247,10 @@ class CopyGate:
 
     def _log_merge(self, node_id: int, name: str, keys: list[bytes]) -> None:
         self.merged += len(keys)
-        if (node_id, name) not in self._logged:
-            self._logged.add((node_id, name))
-            _log.warn(
-                "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction "
-                "may be partly overwritten",
-                node=self._state().format_nodes(node_id),
-                store=name,
-            )
+        self._warn_once(node_id, name, _MERGED)
         self._copies.unclean(name, flags_of(map(slot_of, keys)))
+
+    def _warn_once(self, node_id: int, name: str, text: str) -> None:
+        if (node_id, name, text) not in self._logged:
+            self._logged.add((node_id, name, text))
+            _log.warn(text, node=self._state().format_nodes(node_id), store=name)

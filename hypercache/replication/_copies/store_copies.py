@@ -90,7 +90,7 @@ class StoreCopies:
         for node_id in set(old.acting(after.count)) if moved & after.owned else ():
             self.owed[node_id] = self.owed.get(node_id, 0) | old.served_by((node_id,), after.count) & moved
         self.owed = {node_id: some for node_id, slots in self.owed.items() if (some := slots & after.owned)}
-        return cut | moved
+        return cut | moved | after.held & ~before.held
 
     def settle(self, node_id: int, slots: int) -> None:
         """Record that this node has all writes of an old primary in some slots."""

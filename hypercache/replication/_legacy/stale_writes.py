@@ -42,6 +42,7 @@ class StaleWrites:
         awaited: returns the slots of a store that this node does not serve yet, as a bit set.
         is_skewed: returns whether a stamp is too far in the future to be accepted.
         is_enabled: returns whether the cluster is still below feature level 6.
+        given_up: returns the number of slots that this node has served without their handover.
 
     Attributes:
         merges_partitions: whether both sides of a partition may write (``on_partition = "serve"``).
@@ -60,8 +61,11 @@ class StaleWrites:
         is_skewed: Callable[[int], bool],
         merges_partitions: bool,
         is_enabled: Callable[[], bool] = lambda: True,
+        given_up: Callable[[], int] = int,
     ) -> None:
         self._is_enabled = is_enabled
+        self._given_up = given_up
+        self._given_up_before: dict[tuple[int, int], int] = {}  # by the member and the ring version of a failover record
         self.merges_partitions = merges_partitions
         self.discarded = 0
         self._keyspace = keyspace
@@ -74,7 +78,12 @@ class StaleWrites:
         # By member, the link on which it has pulled slots with a ring no newer than this node's. Without that proof, this node's
         # ring may be outdated and the member's writes valid.
         self._pulling: dict[int, PeerLink] = {}
-        replicator.ring.changed.subscribe(lambda old, new: self.screen_all())
+        replicator.ring.changed.subscribe(lambda old, new: self._ring_changed())
+
+    def _ring_changed(self) -> None:
+        records = ((each.node_id, each.version) for each in self._recorded.records.values())
+        self._given_up_before = {each: self._given_up_before.get(each, self._given_up()) for each in records}
+        self.screen_all()
 
     def screen_all(self) -> None:
         """Determine again whose units the compiled core may apply."""
@@ -133,6 +142,8 @@ class StaleWrites:
             return True
         count = self._replicator.replicas_of(store)
         recorded = self._recorded.outcomes(link.node_id, count)
+        if self._has_handed_over(link, count):
+            recorded[link.node_id] = Outcome.PENDING if self._awaited(name) else Outcome.IN_SYNC
         origins = recorded.keys() | self._failover.failed.keys()
         if not origins:
             return True
@@ -157,6 +168,14 @@ class StaleWrites:
         superseded = discard(self._replicator, store, stale, is_primary) if may_supersede else 0
         self.discarded += superseded
         return is_decided and superseded == len(stale)
+
+    def _has_handed_over(self, link: PeerLink, count: int) -> bool:
+        """Return True if a member has stepped down and restarted, and this node has missed none of its writes before that."""
+        record, committed = self._recorded.records.get(link.node_id), self._replicator.ring.committed
+        if record is None or record.boot == link.boot or record.absent >= count or link.node_id in self._failover.failed:
+            return False
+        has_stayed_in_sync = committed.own_id in record.awaited and committed.own_id in committed.live
+        return has_stayed_in_sync and self._given_up_before.get((record.node_id, record.version)) == self._given_up()
 
     def _outcome_in(self, store: Store, slot: int, origin: int, recorded: Outcome) -> Outcome:
         """Return the outcome of a node's failover in a slot. A node that was no replica of it must rely on the ``recorded`` one."""
@@ -193,7 +212,8 @@ class StaleWrites:
             # Without a past failover, the sender may have the only copy. Keys that are not atomic are merged even with one, because
             # they may be from a later partition.
             past = self._recorded.past.get(origin)
-            return is_atomic and past is not None and past.covers(link.node_id, count)
+            is_covered = past is not None and past.covers(link.node_id, count)
+            return is_atomic and (is_covered or (origin == link.node_id and self._has_handed_over(link, count)))
         if is_atomic or view.exclusive:
             return True
         if link.node_id != origin:

@@ -250,6 +250,11 @@ class AntiEntropy:
         view, count = self.replicator.ring.view.of(name), self.replicator.replicas_of(store)
         return [slot for slot in slots if node_id in view.holders(slot, count) or node_id in view.newcomers(slot, count)]
 
+    def kept_slots(self, name: str) -> int:
+        """Return the bit set of a store's slots of which this node is a current or pending replica."""
+        view, store = self.replicator.ring.view.of(name), self.keyspace.stores.get(name)
+        return view.slots_of(view.table.length if store is None else self.replicator.replicas_of(store))
+
     def slots_of(self, name: str) -> int:
         """Return the bit set of a store's slots that may hold records or tombstones (`hypercache.slots.slots_in`)."""
         store = self._store(name)

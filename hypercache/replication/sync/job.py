@@ -240,6 +240,9 @@ class SyncJob:
         """Queue a comparison of the slots that both nodes have, and a pull of those that only one has."""
         own = self._anti_entropy.slots_of(name) & self._slot_bits
         remote = int.from_bytes(remote_slots) & self._slot_bits
+        if remote & ~own and not self._urgent:
+            # Other slots would get no changes here. A handover takes them all, for a store whose only replica is stopping.
+            remote &= own | self._anti_entropy.kept_slots(name)
         if own != remote:
             self._pulls.add(name, slots_in(own ^ remote))
         if own & remote:

@@ -354,3 +354,45 @@ def test_a_node_steps_down_to_compare_a_branch_of_a_slot_that_it_does_not_hold()
     cluster.wait(lambda: not cluster.state.members[4].is_in_sync)
     await_in_sync(cluster, 4)
     assert not copies.has_branch()
+
+
+@at_each_level
+def test_a_restart_copies_no_slot_that_would_go_stale():
+    cluster = SimulatedCluster(3)
+    cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "s", "REPLICAS", 1)
+    cluster.run(0.5)
+    client, keys = cluster.client(1), range(300)
+    client.ask("SELECT", "s")
+    for number, value in ((3, "old"), (2, "new")):
+        client.ask("MSET", *(each for key in keys for each in (key, value)))
+        cluster.stop(number)
+        cluster.start(number)
+        await_in_sync(cluster, number)
+        cluster.run(2.0)
+    assert b"old" not in client.ask("MGET", *keys)
+
+
+def test_one_of_two_nodes_keeps_what_it_has_written_alone_after_a_restart():
+    cluster = SimulatedCluster(2, "cluster.sharding=on")
+    keys = [f"{{{number}}}" for number in range(10)]
+    cluster.partition([1], [2])
+    cluster.kill(2)
+    cluster.start(2)
+    cluster.run(8.0)
+    assert [cluster.ask(2, "SET", key, 1) for key in keys] == [b"OK"] * len(keys)
+    settle(cluster)
+    assert cluster.ask(1, "MGET", *keys) == [b"1"] * len(keys)
+
+
+@at_each_level
+def test_a_node_that_is_cut_off_after_a_graceful_restart_tears_no_transaction():
+    bank = Bank("on")
+    bank.stop(bank.first, durable=True)
+    bank.transfer(bank.second, 1, 2, 5)
+    bank.run(1.0)
+    bank.partition([bank.first], [bank.second, bank.third])
+    bank.start(bank.first)
+    bank.wait(lambda: bank.first in bank.serving())
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.heal()
+    await_balances(bank, [100, 95, 105])
