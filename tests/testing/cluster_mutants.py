@@ -21,7 +21,6 @@ from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
-from hypercache.replication._copies.rule import Copy
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
@@ -120,7 +119,7 @@ def an_unsharded_store_is_served_slot_by_slot() -> list[Any]:
     def refresh(self: Handover) -> None:
         real(self)
         if self.waiting is not None and not self.holding:
-            self.waiting = bytearray(self._awaited().to_bytes(SLOTS))
+            self.waiting = bytearray(self.awaited.to_bytes(SLOTS))
 
     return [patch.object(Handover, "_refresh", refresh)]
 
@@ -134,11 +133,6 @@ def a_transaction_is_replicated_change_by_change() -> list[Any]:
         self.feed.supported = False
 
     return [patch.object(PeerFeed, "follow", follow), patch.object(InboundStreams, "of", lambda self, link: None)]
-
-
-@mutant
-def stale_writes_are_merged_key_by_key() -> list[Any]:
-    return [patch.object(Copy, "replaces", lambda *given: False)]
 
 
 @mutant

@@ -52,7 +52,6 @@ SCENARIOS: Final = {
     scenarios.transfers: (
         "an_unsharded_store_is_served_slot_by_slot",
         "a_transaction_is_replicated_change_by_change",
-        "stale_writes_are_merged_key_by_key",
     ),
     scenarios.upgrades: ("a_stop_does_not_hand_the_slots_over", "feature_gates_ignore_a_new_level"),
     episode("slow command", "none"): ("a_busy_node_is_taken_for_dead",),

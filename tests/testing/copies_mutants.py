@@ -1,4 +1,4 @@
-"""Faults of release 0.5.0, planted again. The general check must find each."""
+"""Faults of earlier releases, planted again. The general check must find each."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from unittest.mock import patch
 from hypercache.changes.stamps import origin_of
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._copies import gate
+from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.slots import has_hash_tag
@@ -25,6 +26,11 @@ def _only_the_senders_stamps_are_judged() -> list[Any]:
         return real(self, node_id, report, name, [each for each in versions if origin_of(each[1]) == node_id], **named)
 
     return [patch.object(gate.CopyGate, "_accepts", accepts)]
+
+
+@mutant
+def stale_writes_are_merged_key_by_key() -> list[Any]:
+    return [patch.object(Copy, "replaces", lambda *given: False)]
 
 
 @mutant

@@ -18,6 +18,7 @@ RUNS: Final = 40
 _PARTITIONS: Final = CopiesScenario(mode=Mode.ON, faults={"cut_off": 1.0}, every=0.5, groups=10)
 
 SCENARIOS: Final = {
+    "stale_writes_are_merged_key_by_key": _PARTITIONS,
     "only_keys_with_braces_share_a_transaction": replace(_PARTITIONS, has_plain_names=True),
     "the_expiry_of_a_stale_write_is_merged": replace(_PARTITIONS, removals=("expire",), has_expired_events=True),
     "wait_misses_a_second_outage": replace(_PARTITIONS, faults={"flap": 1.0}),

@@ -398,7 +398,8 @@ class ControlPlane:
         done: Deferred[bool] = Deferred()
         self._stepping_back = done
         known = self.state.members.get(own)
-        if self._reconciler is None or not self.leader or known is None or not known.may_be_primary or not self._has_successor():
+        has_slots = known is not None and (known.may_be_primary or self._is_reporting_in_sync())
+        if self._reconciler is None or not self.leader or not has_slots or not self._has_successor():
             done.callback(False)
             return done
         done.addTimeout(STEP_DOWN_SECONDS, self._clock).addErrback(_false_on_timeout)
@@ -407,10 +408,13 @@ class ControlPlane:
 
     def _stepped_back(self) -> None:
         done, known = self._stepping_back, self.state.members.get(self._identity.node_id)
-        has_stepped_back = known is None or not known.is_in_sync
+        has_stepped_back = known is None or not (known.is_in_sync or self._is_reporting_in_sync())
         # The other nodes may have stepped back first.
         if done is not None and not done.called and (has_stepped_back or not self._has_successor()):
             done.callback(has_stepped_back)
+
+    def _is_reporting_in_sync(self) -> bool:
+        return self._reconciler is not None and self._reconciler.is_reporting_in_sync
 
     def _has_successor(self) -> bool:
         return any(each.may_be_primary for each in self.state.members.values() if each.node_id != self._identity.node_id)

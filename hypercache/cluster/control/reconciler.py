@@ -164,6 +164,7 @@ class Reconciler:
         self._down_since: dict[int, float] = {}
         self._draining_since: dict[int, float] = {}
         self._busy = False
+        self._proposed: Command | None = None  # the latest proposal
         self._last_warning = ""
         self._scheduled: Any = None
         self._extra_check: Any = None
@@ -204,6 +205,11 @@ class Reconciler:
         update = self._own_update(self._state())
         if update is not None and self._group.raft.leader and not self._busy:
             self._propose(update)
+
+    @property
+    def is_reporting_in_sync(self) -> bool:
+        """Whether this node may have been marked as in sync without knowing it yet."""
+        return self._busy and isinstance(self._proposed, MemberLevel) and self._proposed.level
 
     def suspected(self, sender: int, message: Suspicion) -> None:
         """Record a member's suspects. The report counts while this node leads and the sender keeps repeating it."""
@@ -442,6 +448,7 @@ class Reconciler:
 
     def _propose(self, command: Command) -> None:
         self._busy = True
+        self._proposed = command
         propose = partial(self._group.propose, proposal(command))
         result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
         result.addCallback(self._on_result, command)

@@ -30,12 +30,10 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _PAIR: Final = 2
-_DISCARDED: Final = (
-    "node {node} has writes to store {store} from before its failover, or from a partition; they are discarded"
-)
+_DISCARDED: Final = "node {node} has writes to store {store} from before its failover, or from a partition; they are discarded"
 _MERGED: Final = (
-    "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction may be partly "
-    "overwritten"
+    "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction may be "
+    "partly overwritten"
 )
 
 

@@ -81,7 +81,8 @@ class Reports:
 
     def require(self) -> None:
         """Send no member any data until it has the latest report."""
-        self._required = self._latest
+        self._required = self._announced = self._latest
+        self._send_after(0)
         self._replicator.poke()
 
     def withholds(self, node_id: int) -> bool:

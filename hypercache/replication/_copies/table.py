@@ -24,6 +24,7 @@ ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
 _TO_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _FROM_DIGITS: Final = bytes.maketrans(b"01", b"\0\1")
 _BITMAP_BYTES: Final = SLOTS // 8
+_DECODER: Final = msgspec.msgpack.Decoder(list[tuple[list[str], list[tuple[Copy, bytes]]]])
 _PACKED_MAX_COUNT: Final = 256
 """Most slot sets outlast a change of the table, so the encodings of this many are cached."""
 
@@ -73,7 +74,7 @@ class EncodedCopies:
 
     def __init__(self, data: bytes) -> None:
         try:
-            self._tables = msgspec.msgpack.decode(data, type=list[tuple[list[str], list[tuple[Copy, bytes]]]])
+            self._tables = _DECODER.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
         self._positions = {name: position for position, (names, _) in enumerate(self._tables) for name in names}

@@ -246,6 +246,7 @@ class SyncGroups:
             group = self._separate.pop(name)
             self._rings.pop(name).changed.clear()
             group.catch_up.stop()
+            group.handover.received.clear()
             self._taken += group.handover.taken
             self._given_up += group.handover.given_up
         added = sorted(new.stores.keys() - self._separate.keys())

@@ -396,3 +396,16 @@ def test_a_node_that_is_cut_off_after_a_graceful_restart_tears_no_transaction():
     bank.transfer(bank.first, 0, 1, 30)
     bank.heal()
     await_balances(bank, [100, 95, 105])
+
+
+def test_a_node_that_stops_while_it_reports_being_in_sync_steps_down():
+    cluster = SimulatedCluster(3)
+    number = next(each for each in cluster.running() if each != cluster.world.log.leader)
+    cluster.kill(number)
+    cluster.start(number)
+    control = cluster.node(number).control
+    cluster.wait(lambda: control._is_reporting_in_sync(), step=0.0001)
+    results = []
+    control.step_back().addCallback(results.append)
+    cluster.wait(lambda: results)
+    assert (results, cluster.state.members[number].is_in_sync) == ([True], False)
