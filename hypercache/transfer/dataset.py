@@ -62,6 +62,10 @@ def _primaries_of(server: Connection) -> dict[int, tuple[str, int]]:
 
 def _forwards(server: Connection, by_slot: Mapping[int, tuple[str, int]]) -> bool:
     """Return whether a server answers for all primaries, as HyperCache's plain port does. Its SCAN then has all keys."""
+    info = server.info("server")
+    if "hypercache_version" in info and info.get("redis_mode") == "cluster":
+        # This port forwards only for a moment after a change of the ring, and never lists the keys of other nodes.
+        return False
     keys = {by_slot[slot_of(key)]: key for key in (b"%d" % number for number in range(SLOTS))}
     return not any(isinstance(server.attempt("EXISTS", key), ReplyError) for key in keys.values())
 

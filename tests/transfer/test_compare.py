@@ -182,7 +182,8 @@ def test_sharded_and_unsharded_stores_are_read_through_any_port(tmp_path_factory
 
         wait_until(lambda: all((primaries(each, 0), primaries(each, 1)) == (1, 3) for each in nodes), what="both layouts")
         run(nodes[0].resp_port, "SET a 1; SELECT 1; SET b 1; SET c 1; SET d 1; SET e 1")
-        for port in [port for each in nodes for port in (each.resp_port, each.cluster_clients_port)]:
+        # The ring has just changed, so the first port forwards instead of redirecting.
+        for port in [port for each in nodes for port in (each.cluster_clients_port, each.resp_port)]:
             assert differences(port, target) == dict.fromkeys("abcde", "missing")
 
 
