@@ -81,6 +81,8 @@ class BranchWatch(Sink):
                 self._replicator.progress.wait(lambda: not changes.script_suspended(), self._stop_watching)
             return
         was_watching = bool(self._taken)
+        # It may write to the branches of an earlier partition again.
+        self._has_branched |= self._copies.has_branch()
         if not self._copies.stores:
             # This boot is not recorded yet. With a majority elsewhere, its copies will be replaced.
             if was_watching or not self._copies.is_enabled or self._voters() > _PAIR:

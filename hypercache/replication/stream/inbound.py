@@ -182,6 +182,12 @@ class InboundStream:
         """Make `has_received` false for the latest range and the next unit, because they may stand for discarded writes."""
         self._first = self.expected = 0
 
+    def forget_torn(self) -> None:
+        """Disregard the changes that have arrived outside a unit so far. The next unit must stand alone."""
+        if self.torn:
+            self.pop_backlog()
+            self.torn = False
+
     def forget_received(self) -> None:
         """Make `has_received` false for all changes so far, because this node is not in sync and may discard them."""
         self._earlier.clear()

@@ -169,6 +169,10 @@ class Failover:
         if own in before.live and own in after.live:
             for node_id in sorted(before.live - after.live):
                 self._begin(node_id, before, after)
+            for node_id in (after.live - before.live) & self._inbound.by_node.keys():
+                # What it has sent while it caught up is no part of a transaction that counts, unless it was a primary.
+                if not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
+                    self._inbound.by_node[node_id].forget_torn()
         else:
             for stream in self._inbound.by_node.values():
                 stream.forget_received()

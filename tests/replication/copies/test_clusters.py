@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
+from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role
 from hypercache.replication._copies.table import ALL_SLOTS
 from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -409,3 +410,34 @@ def test_a_node_that_stops_while_it_reports_being_in_sync_steps_down():
     control.step_back().addCallback(results.append)
     cluster.wait(lambda: results)
     assert (results, cluster.state.members[number].is_in_sync) == ([True], False)
+
+
+def test_wait_learns_of_writes_on_the_branch_of_an_earlier_partition():
+    cluster = short_partition()
+    cluster.world.log.election_seconds = 60.0, 60.1
+    key, sharding, notices = f"{{{tag_of(cluster, 2)}}}", cluster.node(1).sharding, []
+    sharding.branch_notices.ended.subscribe(notices.append)
+    with patch.object(Copies, "unready", lambda *_: ALL_SLOTS):
+        for _ in range(2):
+            cut_off(cluster, 1)
+            cluster.wait(lambda: len(sharding.ring.suspects) == 2)
+            assert cluster.ask(1, "SET", key, "discarded") == b"OK"
+            cluster.heal()
+            cluster.wait(lambda: not sharding.ring.suspects)
+            cluster.run(0.1)
+    assert notices == [1, 1]
+
+
+def test_the_changes_of_a_node_that_catches_up_do_not_tear_its_next_failover():
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster.node(3).sharding.is_in_sync = bool
+    cluster.world.log.append(MemberLevel(3, 1, level=False))
+    cluster.run(1.0)
+    merged = unclean_slots(cluster)
+    cluster.kill(3)
+    for number in (1, 2):
+        cluster.node(number).sharding.replication.inbound.by_node[3].torn = True
+    cluster.world.log.append(MemberLevel(3, 1, level=True))
+    cluster.wait(lambda: not cluster.state.members[3].is_alive)
+    cluster.run(1.0)
+    assert not merged
