@@ -98,14 +98,17 @@ def test_a_discarded_write_stays_discarded_after_a_restart(cluster: ProcessClust
         size = client.info("persistence")["aof_current_size"]
         assert client.decrby("counter", 30) == 270
         wait_until(lambda: client.info("persistence")["aof_current_size"] > size, what="the write in the log")
-    logged = {node: len(node.log.read_text()) for node in others}
     old.kill()
     for node in others:
         node.resume()
-    wait_until(lambda: all("confirms the failover" in each.log.read_text()[logged[each] :] for each in others), what="the failover")
+    wait_until(lambda: primary_at(others[0]) is not old, what="the failover")
     new = primary_at(others[0])
     with new.client() as client:
         assert client.get("counter") == b"300"
+        # Both logs have the end of the failover before this write.
+        client.set("after", 1)
+        client.wait(1, 1)
+        wait_until(lambda: client.waitaof(1, 1, 1000) == [1, 1], what="the write in both logs")
     if restarted == "the new primary":
         restart(new)
     else:

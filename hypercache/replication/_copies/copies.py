@@ -226,6 +226,8 @@ class Copies:
             if not is_agreed:
                 each.update(slots, Copy.detached)
                 continue
+            # The failed node's last changes may have reached a branch after its own.
+            self._log_unclean(name, each, slots & each.placement.owned & each.with_role(Role.BRANCH))
             each.failed_over(node_id, slots, slots & ~self._in_failover(name, each), self._agreed)
         self.refresh()
 
@@ -400,6 +402,13 @@ class Copies:
         if not elected:
             return
         self._has_elected = True
+        self._log_unclean(entry, copies, elected)
+        for name in self.names_of(entry):
+            self.elected(name, elected, empty)
+
+    def _log_unclean(self, entry: str, copies: StoreCopies, slots: int) -> None:
+        if not slots:
+            return
         if copies.placement.has_replicas and entry not in self._logged:
             self._logged.add(entry)
             _log.warn(
@@ -407,8 +416,7 @@ class Copies:
                 stores=f"store {entry}" if entry else "the sharded stores",
             )
         for name in self.names_of(entry):
-            self.unclean(name, elected)
-            self.elected(name, elected, empty)
+            self.unclean(name, slots)
 
     def _publish(self, *, is_urgent: bool) -> None:
         committed = self._committed
