@@ -187,7 +187,10 @@ class _Run:
             count = _FILLERS_COUNT * 2 // 3 if scenario.source_nodes else _FILLERS_COUNT
             self._ask(source, [self.load.filler() for _ in range(count)])
         if scenario.source_nodes:
-            operator.require(source, REMOTE, "ADD", NAME, *(host.address for host in self.world.hosts.values()))
+            command = (REMOTE, "ADD", NAME, *(host.address for host in self.world.hosts.values()))
+            # A read of the simulated log fails if an entry is committed meanwhile, as after a store's first key.
+            if is_error(operator.ask(source, *command)):
+                operator.require(source, *command)
             operator.await_streaming()
         operator.run(_RETRY_SECONDS)
         operator.await_settled(*self._worlds)
