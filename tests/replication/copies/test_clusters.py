@@ -14,7 +14,7 @@ from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role
 from hypercache.replication._copies.table import ALL_SLOTS
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.slots import slot_of
+from hypercache.slots import slot_of, slots_in
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
@@ -201,7 +201,8 @@ def test_a_merge_is_logged_and_counted(sharding):
     merged = unclean_slots(bank)
     bank.start(bank.first)
     await_balances(bank, [70, 130, 100])
-    assert (len(merged), stat(bank, "hypercache_merged_writes")) == (1, 3)
+    assert {slot for each in merged for slot in slots_in(each)} == {slot_of(each.encode()) for each in bank.accounts}
+    assert stat(bank, "hypercache_merged_writes") == 3
 
 
 def test_a_merged_copy_is_not_in_sync_before_the_other_replicas_have_its_writes():
