@@ -31,6 +31,10 @@ class SimulatedClient:
         self._host = cluster.world.machines[number]
         self._connection = self._host.node.client(self.replies.append, clustered=clustered)
 
+    @property
+    def is_closed(self) -> bool:
+        return self._connection.is_closed
+
     def send(self, *command: object) -> list[Any]:
         """Send a command, and return `replies`."""
         self._host.call_soon(self._connection.ask, *encoded(command))

@@ -43,7 +43,8 @@ class Writer:
         self.expects_failures = False  # if set, a write counts only after WAIT. Otherwise each must succeed
         self.is_running = True
         self._cluster = cluster
-        self._client = cluster.client(cluster.add_proxy())
+        self._proxy = cluster.add_proxy()
+        self._client = cluster.client(self._proxy)
         self._pending: dict[bytes, bytes | None] = {}
         self._count = 0
         self._send()
@@ -53,6 +54,9 @@ class Writer:
         return not self._pending
 
     def _send(self) -> None:
+        if self._client.is_closed:
+            # The proxy closes it when a node dies with a write in flight.
+            self._client = self._cluster.client(self._proxy)
         self._count += 1
         self._pending = {b"key:%d:%d" % (self._count, each): b"%d" % self._count for each in range(WRITES_COUNT)}
         if not self._count % 2 and self.acknowledged.pop(old := b"key:%d:0" % (self._count // 2), None):
