@@ -142,8 +142,8 @@ class StaleWrites:
             return True
         count = self._replicator.replicas_of(store)
         recorded = self._recorded.outcomes(link.node_id, count)
-        if self._has_handed_over(link, count):
-            recorded[link.node_id] = Outcome.PENDING if self._awaited(name) else Outcome.IN_SYNC
+        if self._has_handed_over(link, count) and not self._awaited(name):
+            recorded[link.node_id] = Outcome.IN_SYNC
         origins = recorded.keys() | self._failover.failed.keys()
         if not origins:
             return True
