@@ -18,6 +18,8 @@ BRACE: Final = ord("{")
 """Searching bytes for an int is 10 times faster than searching for bytes."""
 
 _ALL: Final = tuple(range(SLOTS))
+_AS_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
+_AS_FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class Placement(IntEnum):
@@ -66,6 +68,16 @@ def flags_of(slots: Iterable[int]) -> int:
 def slots_in(flags: int) -> Iterator[int]:
     """Yield the slots of a slot set in ascending order."""
     return compress(_ALL, flags.to_bytes(SLOTS)) if flags else iter(())
+
+
+def to_bitmap(flags: int) -> bytes:
+    """Encode a slot set with one bit per slot."""
+    return int(flags.to_bytes(SLOTS).translate(_AS_DIGITS), 2).to_bytes(SLOTS // 8)
+
+
+def from_bitmap(bitmap: bytes) -> int:
+    """Decode `to_bitmap`. Bytes past the last slot are ignored."""
+    return int.from_bytes(f"{int.from_bytes(bitmap[: SLOTS // 8]):b}".encode().translate(_AS_FLAGS))
 
 
 def numbered(slots: Iterable[int]) -> bytes:

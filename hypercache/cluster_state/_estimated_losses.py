@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import sources_among, to_bitmap
+from hypercache.cluster_state._holders import sources_among
 from hypercache.cluster_state.commands import AcceptLoss, BeginPlan, MemberLevel
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.state import Absence, Level, Loss, LossKind, MemberState
+from hypercache.slots import to_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from hypercache.cluster_state.sharding import anchor_slot, is_async, is_numbered
 from hypercache.limits import STORES_MAX_COUNT
 from hypercache.ring import SlotTable
-from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from hypercache.cluster_state.state import ControlState
-
-_AS_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
-_AS_FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
-BITMAP_BYTES: Final = SLOTS // 8
 
 
 class Holders(NamedTuple):
@@ -65,13 +60,3 @@ def sources_among(state: ControlState, running: Iterable[tuple[int, int]] | None
         boots.intersection_update(running)
     stepped_down = {(each.node_id, each.boot) for each in state.absences.values()}
     return {node_id for node_id, boot in boots if state.members[node_id].may_be_primary or (node_id, boot) in stepped_down}
-
-
-def to_bitmap(slots: int) -> bytes:
-    """Encode a slot set with one bit per slot."""
-    return int(slots.to_bytes(SLOTS).translate(_AS_DIGITS), 2).to_bytes(BITMAP_BYTES)
-
-
-def from_bitmap(bitmap: bytes) -> int:
-    """Decode `to_bitmap`."""
-    return int.from_bytes(f"{int.from_bytes(bitmap[:BITMAP_BYTES]):b}".encode().translate(_AS_FLAGS))

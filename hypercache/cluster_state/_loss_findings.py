@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import async_stores, by_holders, sources_among, tables_of, to_bitmap
+from hypercache.cluster_state._holders import async_stores, by_holders, sources_among, tables_of
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.state import Loss, LossKind
+from hypercache.slots import to_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

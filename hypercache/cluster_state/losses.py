@@ -13,7 +13,7 @@ import xxhash
 from msgspec.structs import replace
 
 from hypercache.cluster_state import _estimated_losses
-from hypercache.cluster_state._holders import from_bitmap, sources_among, to_bitmap
+from hypercache.cluster_state._holders import sources_among
 from hypercache.cluster_state._loss_findings import lost_by_plan
 from hypercache.cluster_state.commands import AcceptLoss, EndPlan, MemberLevel
 from hypercache.cluster_state.effects import Effect
@@ -22,6 +22,7 @@ from hypercache.cluster_state.sharding import is_async, is_numbered
 from hypercache.cluster_state.state import Absence, Loss, LossKind
 from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS
 from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.slots import from_bitmap, to_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import from_bitmap, to_bitmap
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     BeginPlan,
@@ -21,7 +20,7 @@ from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.recovery import recovered_state
 from hypercache.cluster_state.remotes import hold_reason
 from hypercache.cluster_state.state import Level, Loss, LossKind, MemberState, Remote, RingMember, Role
-from hypercache.slots import SLOTS, flags_of
+from hypercache.slots import SLOTS, flags_of, from_bitmap, to_bitmap
 from tests.cluster_state.plane import CLUSTER, Plane, node
 
 

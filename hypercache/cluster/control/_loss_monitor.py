@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from hypercache.admin._losses import LossMessage, loss_messages
 from hypercache.cluster_state._estimated_losses import found_locally
-from hypercache.cluster_state._holders import async_stores, by_holders, from_bitmap
+from hypercache.cluster_state._holders import async_stores, by_holders
 from hypercache.cluster_state._loss_findings import Returning, found_on_return, lost_by_plan
 from hypercache.cluster_state.commands import ReportKeys
 from hypercache.cluster_state.losses import are_losses_estimated
@@ -20,6 +20,7 @@ from hypercache.cluster_state.state import LossKind
 from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.slots import from_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from hypercache.cluster_state._holders import Holders
 from hypercache.ring.view import moved_slots
 
 if TYPE_CHECKING:
@@ -56,6 +57,4 @@ class Placement:
 
     def backed_up(self) -> int:
         """Return the slots of which another replica is in sync."""
-        view = self.view
-        others = view.live - {view.own_id}
-        return int.from_bytes(view.table.paint(bytes([not others.isdisjoint(order[: self.count]) for order in view.table.orders])))
+        return Holders(self.view.table, self.count).held_by(self.view.live - {self.view.own_id})

@@ -11,7 +11,7 @@ import msgspec
 
 from hypercache.errors import MalformedMessageError
 from hypercache.replication._copies.rule import NO_COPY, Copy
-from hypercache.slots import SLOTS
+from hypercache.slots import SLOTS, from_bitmap, to_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -21,9 +21,6 @@ OTHER_STORES: Final = ""
 
 ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
 
-_TO_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
-_FROM_DIGITS: Final = bytes.maketrans(b"01", b"\0\1")
-_BITMAP_BYTES: Final = SLOTS // 8
 _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[list[str], list[tuple[Copy, bytes]]]])
 _PACKED_MAX_COUNT: Final = 256
 """Most slot sets outlast a change of the table, so the encodings of this many are cached."""
@@ -120,13 +117,12 @@ def encode(tables: Mapping[str, SlotCopies]) -> bytes:
 
 @lru_cache(maxsize=_PACKED_MAX_COUNT)
 def _packed(slots: int) -> bytes:
-    return zlib.compress(int(slots.to_bytes(SLOTS).translate(_TO_DIGITS), 2).to_bytes(_BITMAP_BYTES))
+    return zlib.compress(to_bitmap(slots))
 
 
 @lru_cache(maxsize=_PACKED_MAX_COUNT)
 def _unpacked(packed: bytes) -> int:
     try:
-        bitmap = zlib.decompressobj().decompress(packed, _BITMAP_BYTES)
+        return from_bitmap(zlib.decompressobj().decompress(packed, SLOTS // 8))
     except zlib.error as error:
         raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
-    return int.from_bytes(f"{int.from_bytes(bitmap):0{SLOTS}b}".encode().translate(_FROM_DIGITS))
