@@ -39,14 +39,18 @@ def is_numbered(name: str) -> bool:
     return found is not None and int(found[1] or 0) < STORES_MAX_COUNT
 
 
+def has_majority_side(state: ControlState) -> bool:
+    """Return True if the cluster has more than two cache nodes, so that one side of a partition can have a majority."""
+    return sum(member.may_vote for member in state.members.values()) > 2
+
+
 def needs_majority(state: ControlState, *, serves_alone: bool = False) -> bool:
     """Return True if some store is served only with contact to a majority of the voters.
 
     ``serves_alone`` is for a node that takes over the slots of those that it suspects. A proxy cannot.
     """
     is_exclusive = any(not (serves_alone and tolerates_partitions(state, name)) for name in state.layout.unsharded)
-    has_fence = is_exclusive and sum(member.may_vote for member in state.members.values()) > 2
-    return has_fence or needs_leader(state)
+    return (is_exclusive and has_majority_side(state)) or needs_leader(state)
 
 
 def needs_leader(state: ControlState) -> bool:

@@ -6,7 +6,7 @@ from array import array
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.plans import target_layout_of, target_of
-from hypercache.cluster_state.sharding import anchor_slot, is_async, tolerates_partitions
+from hypercache.cluster_state.sharding import anchor_slot, has_majority_side, is_async, tolerates_partitions
 from hypercache.cluster_state.state import Layout
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     """A current and a pending table, and whether the store is exclusive (`View.exclusive`)."""
 
 _EMPTY_TABLE: Final = SlotTable.of((), 1)
-_PAIR: Final = 2
 _UNNUMBERED_MAX_COUNT: Final = 4
 """Above this many changes without a `view_of` call, they are numbered as a single change."""
 
@@ -116,7 +115,7 @@ class RingView:
         if (state.ring_version, replicas, is_outdated, exclusive) == known:
             return
         self._layout, self._replicas, self._is_outdated, self._exclusive = state.layout, replicas, is_outdated, exclusive
-        self.needs_majority = sum(member.may_vote for member in state.members.values()) > _PAIR
+        self.needs_majority = has_majority_side(state)
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
         table = self._table(tables, state.ring, length, placement)

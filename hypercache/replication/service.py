@@ -169,7 +169,7 @@ class Replication:
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
         )
         self.non_members.applying.subscribe(self.copies.on_foreign_change)
-        self.branches = BranchWatch(self.copies, self.replicator, lambda: sum(each.may_vote for each in state().members.values()))
+        self.branches = BranchWatch(self.copies, self.replicator, state)
         self._relay = Relay(self.anti_entropy, self._clock)
         self.gate: CopyGate = CopyGate(
             self._keyspace,

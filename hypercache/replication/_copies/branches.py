@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
+from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.placement import Placement
@@ -18,11 +19,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.changes.outbox import Change
+    from hypercache.cluster_state.state import ControlState
     from hypercache.replication._copies.copies import Copies
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Store
-
-_PAIR: Final = 2
 
 
 class BranchWatch(Sink):
@@ -34,11 +34,11 @@ class BranchWatch(Sink):
         ended: called when a node that has made branches is no longer cut off.
     """
 
-    def __init__(self, copies: Copies, replicator: RingReplicator, voters: Callable[[], int]) -> None:
+    def __init__(self, copies: Copies, replicator: RingReplicator, state: Callable[[], ControlState]) -> None:
         self.ended: Listeners[[]] = Listeners()
         self._copies = copies
         self._replicator = replicator
-        self._voters = voters
+        self._state = state
         self._taken: dict[str, int] = {}  # by entry of `Copies.stores`, the slots that this side has served on its own suspicion
         self._unmarked: dict[str, bytes] = {}  # the same as flags, as far as they are no branches yet
         self._has_branched = False
@@ -67,7 +67,7 @@ class BranchWatch(Sink):
     def _on_write(self, store: str, slots: Iterable[int]) -> None:
         flags = self._unmarked.get(store if store in self._copies.stores else OTHER_STORES)
         if flags is not None and any(flags[slot] for slot in slots):
-            self._unmarked, self._has_branched = {}, self._voters() > _PAIR
+            self._unmarked, self._has_branched = {}, has_majority_side(self._state())
             if self._has_branched:
                 self._copies.branch(self._taken)
             else:
@@ -85,7 +85,7 @@ class BranchWatch(Sink):
         self._has_branched |= self._copies.has_branch()
         if not self._copies.stores:
             # This boot is not recorded yet. With a majority elsewhere, its copies will be replaced.
-            if was_watching or not self._copies.is_enabled or self._voters() > _PAIR:
+            if was_watching or not self._copies.is_enabled or has_majority_side(self._state()):
                 return
             self._taken, self._unmarked = {OTHER_STORES: ALL_SLOTS}, {OTHER_STORES: ALL_SLOTS.to_bytes(SLOTS)}
         for name, each in self._copies.stores.items():

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
 
+from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.replication._copies.rule import Role, Verdict, judge
 from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, versions_by_store
 from hypercache.slots import flags_of, hash_tag_of, slot_of
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import ReplicateData
 
 _log = Logger()
-_PAIR: Final = 2
 _DISCARDED: Final = "node {node} has writes to store {store} from before its failover, or from a partition; they are discarded"
 _MERGED: Final = (
     "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction may be "
@@ -230,7 +230,7 @@ class CopyGate:
         if store.backing is not None:
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before it restarted.
-        is_pair = sum(member.may_vote for member in self._state().members.values()) <= _PAIR
+        is_pair = not has_majority_side(self._state())
         return self._merges_partitions and (is_pair or not report.copies.of(store.name).at(slot_of(key)).is_loaded)
 
     def _is_primary(self, name: str, key: bytes) -> bool:
