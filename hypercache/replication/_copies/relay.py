@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.limits import HANDOVER_MAX_SECONDS
-from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.replication._replica_acks import ReplicaAcks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -49,12 +49,10 @@ class Relay:
         if replicator.changes.script_suspended():
             return refusal
         self._journal()
-        replicator.request_acks()
-        watches = [AckWatch(peer, follows_position=True) for peer in replicator.peers.values() if peer.node_id != node_id]
+        acks = ReplicaAcks(self._anti_entropy)
 
         def is_confirmed() -> bool:
-            live = (each for each in watches if each.peer.node_id in replicator.ring.committed.live)
-            return all(each.is_in_sync() and not self._anti_entropy.lacks_changes(each.peer.node_id) for each in live)
+            return acks.missing() <= {node_id}
 
         def on_end() -> None:
             if not is_confirmed():

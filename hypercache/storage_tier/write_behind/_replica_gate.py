@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.listeners import Listeners
-from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.replication._replica_acks import ReplicaAcks
 from hypercache.serving import Request, StoreKind
 from hypercache.serving.reasons import CUT_OFF
 from hypercache.slots import slot_of
@@ -85,30 +85,20 @@ class ReplicaGate:
         if replicator.changes.script_suspended():
             replicator.progress.wait(lambda: not replicator.changes.script_suspended(), partial(self.when_replicated, done))
             return
-        replicator.request_acks()
+        acks, eviction = ReplicaAcks(self._anti_entropy), replicator.remote_eviction
         self._resync()
-        watches = [AckWatch(peer, follows_position=True) for peer in replicator.peers.values()]
-        unrelieved = replicator.remote_eviction.unrelieved.copy()
+        unrelieved = eviction.unrelieved.copy()
 
         def has_ended() -> bool:
-            # Each watch must be asked every time, because it notes what is in flight.
-            watches[:] = [each for each in watches if not self._has_acknowledged(each)]
-            return self.standing is not Standing.IN_SYNC or not any(self._is_awaited(each, unrelieved) for each in watches)
+            # A full replica is not awaited: it can evict more only after the tier has acknowledged the changes.
+            awaited = [each for each in acks.missing() if eviction.unrelieved.get(each) == unrelieved.get(each)]
+            return self.standing is not Standing.IN_SYNC or not awaited
 
         replicator.progress.wait(has_ended, lambda: done(self.standing is Standing.IN_SYNC))
 
     def _resync(self) -> None:
         for node_id in list(self._replicator.peers):
             self._anti_entropy.resync_if_lacking(node_id)
-
-    def _has_acknowledged(self, watch: AckWatch) -> bool:
-        return watch.is_in_sync() and not self._anti_entropy.lacks_changes(watch.peer.node_id)
-
-    def _is_awaited(self, watch: AckWatch, unrelieved: dict[int, int]) -> bool:
-        """Return whether a member is in sync and can make room. Only the tier's acknowledgement would allow more evictions."""
-        node_id, replicator = watch.peer.node_id, self._replicator
-        is_stuck = replicator.remote_eviction.unrelieved.get(node_id) != unrelieved.get(node_id)
-        return node_id in self._ring.committed.live and replicator.peers.get(node_id) is watch.peer and not is_stuck
 
     def _ring_changed(self, old: View, new: View) -> None:
         if new.own_id not in new.live:

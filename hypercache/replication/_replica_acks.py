@@ -1,0 +1,30 @@
+"""Follows which replicas have acknowledged all changes that this node had made at one point in time."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.replication.stream.peer_feed import AckWatch
+
+if TYPE_CHECKING:
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+
+
+class ReplicaAcks:
+    """Requests the acknowledgements of all changes so far. No command may be in progress."""
+
+    def __init__(self, anti_entropy: AntiEntropy) -> None:
+        self._anti_entropy = anti_entropy
+        self._replicator = replicator = anti_entropy.replicator
+        replicator.request_acks()
+        self._watches = [AckWatch(peer, follows_position=True) for peer in replicator.peers.values()]
+
+    def missing(self) -> set[int]:
+        """Return the members in sync that have not acknowledged the changes yet."""
+        # Each watch must be called every time, because it records the requests in flight.
+        self._watches = [each for each in self._watches if not each.is_in_sync() or self._lacks_changes(each)]
+        peers, live = self._replicator.peers, self._replicator.ring.committed.live
+        return {each.peer.node_id for each in self._watches if peers.get(each.peer.node_id) is each.peer} & live
+
+    def _lacks_changes(self, watch: AckWatch) -> bool:
+        return self._anti_entropy.lacks_changes(watch.peer.node_id)
