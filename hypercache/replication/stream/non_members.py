@@ -81,7 +81,7 @@ class NonMemberGate:
 
     def admits_all(self) -> bool:
         """Note that a non-member has sent a change. Return True if no change has to wait."""
-        return not self._delayed and self._is_open() and not self._is_watched()
+        return self._delays_nothing() and not self._is_watched()
 
     def is_delaying(self, key: bytes) -> bool:
         """Return True if a change of a key waits."""
@@ -92,7 +92,7 @@ class NonMemberGate:
     ) -> ReplicateResponse | Deferred[ReplicateResponse]:
         """Call ``apply`` with the time, now or later, and return its response. That is RETRY_LATER if the record takes too long."""
         self.applying(message.store or "default", slot_of(message.key))
-        if (not self._delayed and self._is_open()) or (message.key not in self._delayed_keys and self._holds(message)):
+        if self._delays_nothing() or (message.key not in self._delayed_keys and self._holds(message)):
             return apply(now_ms)
         delayed = _Delayed(apply, Deferred())
         self._delayed.append(delayed)
@@ -100,6 +100,9 @@ class NonMemberGate:
         if not self._waiters.waiting:
             self._waiters.wait(self._is_open, self._release, NON_MEMBER_WAIT_SECONDS)
         return delayed.response
+
+    def _delays_nothing(self) -> bool:
+        return not self._delayed and self._is_open()
 
     def _holds(self, message: ReplicateData) -> bool:
         name = message.store or "default"
