@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from hypercache.replication._copies.copies import CopyFiles
+from hypercache.replication._copies.saved import CopyFiles
 from hypercache.replication._local_log import LocalLog
 from hypercache.resp.commands.server.save import Persistence
 

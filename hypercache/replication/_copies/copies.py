@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
@@ -14,8 +14,10 @@ from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
+from hypercache.replication._copies.saved import CopyFiles, load_tables, save_tables
+from hypercache.replication._copies.step_downs import StepDowns
 from hypercache.replication._copies.store_copies import StoreCopies
-from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES, EncodedCopies, SlotCopies, encode
+from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES, SlotCopies, encode
 from hypercache.slots import flags_of
 
 if TYPE_CHECKING:
@@ -32,16 +34,6 @@ if TYPE_CHECKING:
     from hypercache.ring import View
 
 _log = Logger()
-
-
-class CopyFiles(Protocol):
-    """Keeps the histories with the data, so that a node that loses its data or gets older files back loses its claim with them."""
-
-    def saved_copies(self) -> bytes:
-        """Return what was saved with the data that this boot has loaded; empty for nothing."""
-
-    def save_copies(self, encoded: bytes) -> None:
-        """Save the histories after all changes so far."""
 
 
 class Copies:
@@ -79,6 +71,7 @@ class Copies:
         self.elected: Listeners[[str, int, int]] = Listeners()
         self.unclean: Listeners[[str, int]] = Listeners()
         self.reports = Reports(anti_entropy.replicator, self._encode, clock=clock)
+        self.step_downs = StepDowns(failover.boot_of)
         self._anti_entropy = anti_entropy
         self._ring = ring = anti_entropy.replicator.ring
         self._groups = groups
@@ -90,8 +83,6 @@ class Copies:
         self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
         self._has_queue = self._has_run_without = self._has_served_alone = False
         self._committed = ring.committed
-        self._stepping_down: dict[int, int | None] = {}  # the members that have left the in-sync ones in order, with their boots
-        self._boots: dict[int, int | None] = {}  # of the members in sync
         self._failing: dict[int, View] = {}  # `Failover.pending_views`
         self._agreed = 0  # the last epoch of the latest failover that has ended in agreement
         self._invalid: dict[SyncJob, int] = {}  # by running job, the slots whose comparison proves nothing
@@ -127,10 +118,6 @@ class Copies:
     def slots_with(self, store: str, version: int) -> int:
         """Return the slots of a store whose history here contains a ring version."""
         return self.of(store).table.where(lambda copy: version in copy.history) if self.stores else 0
-
-    def is_stepping_down(self, node_id: int) -> bool:
-        """Return True if a member is not in sync, but has not failed since it was."""
-        return node_id in self._stepping_down
 
     def has_failed(self) -> bool:
         """Return True if this node has been in sync, and has not caught up since."""
@@ -286,8 +273,11 @@ class Copies:
         if state.feature_level < COPY_HISTORIES_LEVEL:
             self._has_run_without = True
             return False
-        self._committed, self._boots = committed, {node_id: self._failover.boot_of(node_id) for node_id in committed.live}
-        tables = {OTHER_STORES: SlotCopies(), **self._saved_tables()}
+        self._committed = committed
+        self.step_downs.follow(committed)
+        tables = {OTHER_STORES: SlotCopies()}
+        if self._files is not None and not self._has_run_without:
+            tables |= load_tables(self._files, state, committed.version)
         self.stores = {name: StoreCopies(table, self._placement(name)) for name, table in tables.items()}
         self._add_entries()
         for name, each in self.stores.items():
@@ -305,19 +295,6 @@ class Copies:
         for node_id in list(self.reports.by_node):
             self._on_report(node_id)
         return True
-
-    def _saved_tables(self) -> dict[str, SlotCopies]:
-        """Return the loaded histories, unless their epochs are those of another cluster, or of one that was restored since."""
-        saved, lineage = b"" if self._files is None else self._files.saved_copies(), self._lineage()
-        if self._has_run_without or not saved.startswith(lineage):
-            return {}
-        copies = EncodedCopies(saved.removeprefix(lineage))
-        if copies.has(lambda copy: copy.history.last > self._committed.version):
-            return {}
-        return {name: table.updated(ALL_SLOTS, Copy.loaded) for name, table in copies.stores().items()}
-
-    def _lineage(self) -> bytes:
-        return self._state().lineage_id.to_bytes(8)
 
     def _placement(self, name: str) -> Placement:
         return Placement(self._committed, name, self._state().replicas_of(name))
@@ -344,19 +321,13 @@ class Copies:
 
     def _follow_ring(self) -> None:
         self._add_entries()
-        before, after, boot_of = self._committed, self._ring.committed, self._failover.boot_of
-        if after is not before:
-            self._committed = after
+        self.step_downs.follow(self._ring.committed)
+        if self._ring.committed is not self._committed:
+            self._committed = self._ring.committed
             self._failing |= self._failover.pending_views()
-            if after.version == before.version + 1:
-                self._stepping_down |= {node_id: self._boots.get(node_id) for node_id in before.live - after.live}
-            self._boots = {node_id: boot_of(node_id) for node_id in after.live}
             for name, each in self.stores.items():
                 self._invalidate(each.ring_changed(self._placement(name)))
                 each.forget(ALL_SLOTS ^ reduce(or_, map(self._anti_entropy.slots_of, self.names_of(name)), 0))
-        self._stepping_down = {
-            node_id: boot for node_id, boot in self._stepping_down.items() if node_id in after.syncing and boot_of(node_id) == boot
-        }
 
     def _serve(self) -> None:
         """Serve the slots whose handover or failover has ended. A node that is cut off waits for neither."""
@@ -425,7 +396,7 @@ class Copies:
             return
         self._published, self._encoded = current, b""
         if self._files is not None:
-            self._files.save_copies(self._lineage() + self._encode())
+            save_tables(self._files, self._state(), self._encode())
         self.is_settled = committed.own_id in committed.live and not self.has_branch() and not self.is_unattached()
         self.reports.publish(is_settled=self.is_settled, is_news=self._has_elected, is_urgent=is_urgent or self._has_elected)
         self._has_elected = False

@@ -114,7 +114,7 @@ class CopyGate:
         return self._is_unknowing(node_id)
 
     def _is_unknowing(self, node_id: int) -> bool:
-        is_trusted = node_id in self._ring.committed.live or self._copies.is_stepping_down(node_id)
+        is_trusted = node_id in self._ring.committed.live or node_id in self._copies.step_downs
         return not is_trusted and self._current_report(node_id) is None
 
     def _current_report(self, node_id: int) -> Report | None:
