@@ -16,7 +16,7 @@ _PREVENT: Final = ". More replicas, or persistence.mode = log, protect against a
 
 
 class LossMessage(NamedTuple):
-    """What has happened to some stores."""
+    """A loss in some stores, and the remedy."""
 
     text: str
     advice: str

@@ -29,7 +29,7 @@ class Returning(NamedTuple):
     running: Collection[tuple[int, int]]  # the members and boots to which it has links
     slots_with: Callable[[str, int], int]  # returns the slots of a store whose history contains a ring version
     empty: Mapping[str, int]  # by store, the slots that it has begun to serve although no reachable holder had a copy
-    asked: Collection[int]  # the members that it has reached in all those elections, and itself
+    reached: Collection[int]  # the members that it has reached in all those elections, and itself
 
 
 def found_on_return(state: ControlState, own: Returning, groups: Mapping[Holders, list[str]]) -> tuple[Loss, ...]:
@@ -54,19 +54,19 @@ def _findings(state: ControlState, own: Returning, holders: Holders, names: list
     shared = {
         node_id: slots for node_id in (others if unchecked or own.empty else ()) if (slots := held & holders.held_by((node_id,)))
     }
-    all_asked, rest_awaited = holders.held_only_by(own.asked), holders.held_only_by((*own.asked, *others))
+    all_reached, rest_awaited = holders.held_only_by(own.reached), holders.held_only_by((*own.reached, *others))
     for name in names:
         # With both versions, the history is that of a copy that stayed in sync. An election in the second one has only that.
         continued = own.slots_with(name, absence.version - 1) & own.slots_with(name, absence.version)
         empty = own.empty.get(name, 0) & held
-        gone = empty & all_asked
+        gone = empty & all_reached
         partial = (at_risk & ~continued | empty) & ~gone
         yield name, (Loss(LossKind.TOTAL, ()), gone)
         yield name, (Loss(LossKind.PARTIAL, ()), partial)
         for node_id, slots in shared.items():
             other = state.absences.get(node_id)
             has_run_on = other is not None and 0 < absence.left_index < other.index
-            only_there = 0 if node_id in own.asked else slots & empty & rest_awaited
+            only_there = 0 if node_id in own.reached else slots & empty & rest_awaited
             rest = slots & unchecked & ~gone & ~only_there
             behind = rest if has_run_on else rest & partial
             yield name, (Loss(LossKind.BEHIND, (), holder=node_id, is_empty=True), only_there)

@@ -1,4 +1,4 @@
-"""What replication needs to know about the files of this node."""
+"""The interface through which replication queries the files of this node."""
 
 from __future__ import annotations
 

@@ -73,10 +73,10 @@ class LossMonitor:
         self._mode = mode
         self._wall = wall
         self._was_in_sync = False  # in this boot
-        self._local: list[Loss] = []  # what this boot has found below feature level 6
-        # `Returning.empty` and `Returning.asked`, since this node was last in sync.
+        self._local: list[Loss] = []  # the losses that this boot has found below feature level 6
+        # `Returning.empty` and `Returning.reached`, since this node was last in sync.
         self._empty: dict[str, int] = {}
-        self._asked: set[int] = set()
+        self._reached: set[int] = set()
         self._logged: set[LossMessage] = set()
         self._unlogged_since: float | None = None  # when the losses may first have changed since they were logged
         copies.elected.subscribe(self._on_elected)
@@ -88,7 +88,7 @@ class LossMonitor:
         state, copies = self._state(), self._copies
         if are_losses_estimated(state, report.node_id):
             return report
-        own = Returning(report.node_id, report.data_since or report.boot, running, copies.slots_with, self._empty, self._asked)
+        own = Returning(report.node_id, report.data_since or report.boot, running, copies.slots_with, self._empty, self._reached)
         findings = found_on_return(state, own, self._groups(state))
         return replace(report, findings=findings, was_empty=copies.began_empty and not self._was_in_sync)
 
@@ -96,8 +96,8 @@ class LossMonitor:
         view = self._ring.committed
         # The cluster state itself records what a plan gives a node that is in sync.
         if empty and not self._ring.is_in_sync:
-            asked = {view.own_id, *filter(self._is_linked, view.live | view.syncing)}
-            self._asked = asked & self._asked if self._empty else asked
+            reached = {view.own_id, *filter(self._is_linked, view.live | view.syncing)}
+            self._reached = reached & self._reached if self._empty else reached
             self._empty[store] = self._empty.get(store, 0) | empty
 
     def keys_report(self) -> ReportKeys | None:

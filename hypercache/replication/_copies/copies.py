@@ -315,7 +315,7 @@ class Copies:
         for name in sorted(added) if self.stores else ():
             shared = self.stores[OTHER_STORES]
             each = self.stores[name] = StoreCopies(shared.table, self._placement(name))
-            each.owed = dict(shared.owed)
+            each.pending = dict(shared.pending)
             each.update(ALL_SLOTS ^ each.placement.held, Copy.detached)
             each.update(ALL_SLOTS ^ each.placement.owned, Copy.demoted)
 
@@ -350,7 +350,7 @@ class Copies:
         return reduce(or_, (Placement(view, name, count).served_by(node_id) for node_id, view in self._failing.items()), 0)
 
     def _check_old_primaries(self, name: str, copies: StoreCopies) -> None:
-        for node_id in copies.owed.keys() - self._failing.keys():
+        for node_id in copies.pending.keys() - self._failing.keys():
             report = self.reports.by_node.get(node_id)
             if node_id not in self._committed.live and self._failover.has_restarted(node_id):
                 copies.give_up_on(node_id, None)

@@ -22,7 +22,7 @@ UNKNOWN_EPOCH: Final = 0
 
 
 class Role(IntEnum):
-    """What a copy is to the slot's primary. Files and messages have the numbers."""
+    """The relation of a copy to the slot's primary. Files and messages have the numbers."""
 
     DETACHED = 0
     """It may lack writes of the primary, or have others."""
@@ -137,7 +137,7 @@ NO_COPY: Final = Copy()
 
 
 class Verdict(Enum):
-    """What happens to a version of a key that is later than the receiver's."""
+    """The decision on a version of a key that is later than the receiver's."""
 
     ACCEPT = auto()
     MERGE = auto()  # the primary accepts it although the two copies have diverged, and logs that

@@ -19,13 +19,13 @@ class StoreCopies:
     """This node's copies of a store, in the committed ring. All slot sets are bit sets (`hypercache.slots.slots_in`).
 
     Attributes:
-        owed: by old primary, the slots that this node is about to serve and for which it lacks that node's last writes.
+        pending: by old primary, the slots that this node is about to serve and for which it lacks that node's last writes.
     """
 
     def __init__(self, table: SlotCopies, placement: Placement) -> None:
         self.table = table
         self.placement = placement
-        self.owed: dict[int, int] = {}
+        self.pending: dict[int, int] = {}
 
     def update(self, slots: int, change: Callable[[Copy], Copy]) -> None:
         """Change the copies of some slots."""
@@ -88,14 +88,14 @@ class StoreCopies:
         if new.version > old.version:
             self.update(ALL_SLOTS, lambda copy: copy.advanced(Epochs.of(old.version + 1, new.version)))
         for node_id in set(old.acting(after.count)) if moved & after.owned else ():
-            self.owed[node_id] = self.owed.get(node_id, 0) | old.served_by((node_id,), after.count) & moved
-        self.owed = {node_id: some for node_id, slots in self.owed.items() if (some := slots & after.owned)}
+            self.pending[node_id] = self.pending.get(node_id, 0) | old.served_by((node_id,), after.count) & moved
+        self.pending = {node_id: some for node_id, slots in self.pending.items() if (some := slots & after.owned)}
         return cut | moved | after.held & ~before.held
 
     def settle(self, node_id: int, slots: int) -> None:
         """Record that this node has all writes of an old primary in some slots."""
-        if node_id in self.owed:
-            self.owed[node_id] &= ~slots
+        if node_id in self.pending:
+            self.pending[node_id] &= ~slots
 
     def failed_over(self, node_id: int, slots: int, closable: int, epoch: int) -> None:
         """Record the agreement on a failed primary's last write in its slots, and close the epochs up to one in ``closable``."""
@@ -108,13 +108,13 @@ class StoreCopies:
     def serve(self, slots: int) -> tuple[int, int]:
         """Begin to serve some slots. Return those that lack an agreed history, and those of them that have none at all."""
         version, followed = self.placement.view.version, slots & self.with_role(Role.FOLLOWER)
-        for owed in self.owed.values():
-            followed &= ~owed
+        for pending in self.pending.values():
+            followed &= ~pending
         elected = slots & ~followed
         empty = elected & self.table.where(lambda copy: not copy.history)
         self.update(followed, lambda copy: copy.promoted(version))
         self.update(elected, lambda copy: copy.elected(version))
-        self.owed = {node_id: some for node_id, owed in self.owed.items() if (some := owed & ~slots)}
+        self.pending = {node_id: some for node_id, pending in self.pending.items() if (some := pending & ~slots)}
         return elected, empty
 
     def primary_reported(self, primaries: Iterable[tuple[Copy, int]]) -> None:
@@ -139,12 +139,12 @@ class StoreCopies:
                 self.update(some & followed, follow)
             elif other.is_attached and is_live:
                 # It has just handed these slots over.
-                self.update(some & self.owed.get(node_id, 0), follow)
+                self.update(some & self.pending.get(node_id, 0), follow)
             self.update(some & placement.owned, merge)
 
     def give_up_on(self, node_id: int, theirs: SlotCopies | None) -> None:
         """Detach the slots whose old primary has restarted (None) or has become a branch before it could hand them over."""
-        slots = self.owed.get(node_id, 0)
+        slots = self.pending.get(node_id, 0)
         if theirs is None:
             self.update(slots, Copy.detached)
             return

@@ -1,4 +1,4 @@
-"""What every check of a member's changes needs: their versions, which keys are independent, and a way to discard a write."""
+"""Helpers for the checks of a member's changes: their versions, which keys are independent, and a way to discard a write."""
 
 from __future__ import annotations
 

@@ -91,30 +91,30 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
     """Return the scenario for a seed. In every tenth, some or all nodes hold the feature level."""
     rng = random.Random(f"copies {seed}")
 
-    def chance(probability: float) -> bool:
+    def with_probability(probability: float) -> bool:
         return rng.random() < probability
 
     is_held = seed % _HELD_EVERY_COUNT == _HELD_EVERY_COUNT - 1
     # Below the level with epochs, any second failure excuses a violation.
-    singly = chance(0.5) or is_held
+    singly = with_probability(0.5) or is_held
     nodes = max(rng.choices(list(_SIZES), list(_SIZES.values()))[0], 3 if is_held else 2)
     replicas = max(rng.choice((1, 2, 2, 2, 3, 3, 3, 3, 3, 3)), 2 if is_held else 1)
-    is_named = chance(0.3)
+    is_named = with_probability(0.3)
     mode = rng.choice([Mode.ON, Mode.OFF, Mode.AUTO, *([Mode.SCRIPTS, Mode.CROSS_SLOT] if nodes <= replicas else [])])
     backing = rng.choices(("none", "tier", "source"), (7, 1.5, 1.5))[0]
-    kinds = _FAULTS | (_MOVES if chance(0.3) else {}) | ({} if singly else _WIDE_FAULTS)
-    faults = {kind: weight for kind, weight in kinds.items() if chance(0.6)}
+    kinds = _FAULTS | (_MOVES if with_probability(0.3) else {}) | ({} if singly else _WIDE_FAULTS)
+    faults = {kind: weight for kind, weight in kinds.items() if with_probability(0.6)}
     if not faults.keys() & {"crash", "cut_off", "flap"}:
         faults[rng.choice(("crash", "cut_off", "flap"))] = 2.0
-    if chance(0.25):
+    if with_probability(0.25):
         faults["age"] = 1.5
     held = rng.choice((1, 1, 2, nodes)) if is_held else 0
-    if held and chance(0.6):
+    if held and with_probability(0.6):
         faults["upgrade"] = 4.0
     node_ids = tuple(rng.getrandbits(64) for _ in range(nodes + JOINS_MAX_COUNT))
     return CopiesScenario(
         nodes=nodes,
-        node_ids=node_ids if chance(0.5) else (),
+        node_ids=node_ids if with_probability(0.5) else (),
         zones=rng.choice((0, 0, 0, 2, 3)),
         skew=rng.choice((0.0, 0.0, 0.05, 2.0)),
         held=held,
@@ -124,22 +124,22 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         default_replicas=rng.choice((1, 2, 3)) if is_named else replicas,
         mode=mode,
         on_partition=rng.choice(("serve", "serve", "serve", "refuse")),
-        has_log=chance(0.6),
+        has_log=with_probability(0.6),
         has_tier=backing == "tier",
         repair_interval=rng.choice((2, 10)),
         window=rng.choice((2, 200, 200)),
         types=rng.choice((TYPES, TYPES, (rng.choice(TYPES),))),
-        has_plain_names=chance(0.5),
+        has_plain_names=with_probability(0.5),
         large=rng.choice((0.0, 0.3)),
-        removals=tuple(kind for kind in ("delete", "expire", "expire fields") if chance(0.5)),
-        has_expired_events=chance(0.5),
-        eviction=rng.choice(("volatile-lru", "volatile-random")) if chance(0.12) else "",
+        removals=tuple(kind for kind in ("delete", "expire", "expire fields") if with_probability(0.5)),
+        has_expired_events=with_probability(0.5),
+        eviction=rng.choice(("volatile-lru", "volatile-random")) if with_probability(0.12) else "",
         faults=faults,
         every=rng.choice((0.5, 1.0) if singly else (1.0, 2.5)),
         singly=singly,
         older_files=rng.choice((0.0, 0.4)),
         groups=rng.choice((3, 10, 20)),
         group_transactions=rng.choice((6, 12, 30)),
-        outbox=8 if chance(0.15) and not is_held else 0,
-        out_after=3 if chance(0.15) and not is_held else 0,
+        outbox=8 if with_probability(0.15) and not is_held else 0,
+        out_after=3 if with_probability(0.15) and not is_held else 0,
     )

@@ -27,7 +27,7 @@ _MARGIN_SECONDS: Final = 0.01
 
 @dataclass
 class Tally:
-    """What was checked, and how many violations were excused."""
+    """Counts the checked transactions and the excused violations."""
 
     transactions: int = 0
     whole: int = 0
