@@ -12,7 +12,7 @@ from tests.plugins.conftest import ROOT
 if TYPE_CHECKING:
     from pathlib import Path
 
-_LINKED = re.compile(r"\]\((docs/[\w/-]+\.md)\)")
+_LINKED = re.compile(r"\]\(([\w/-]+\.md)\)")
 _BLOCK = re.compile(r"^( *)```(\S*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 
 
@@ -33,9 +33,9 @@ class Block(msgspec.Struct, frozen=True):
 
 
 def pages(root: Path = ROOT) -> list[Path]:
-    """Return README.md and the pages that it links to, in order."""
-    readme = root / "README.md"
-    return [readme, *(root / name for name in dict.fromkeys(_LINKED.findall(readme.read_text())))]
+    """Return README.md, the index docs/README.md and the pages under docs that the index links to, in order."""
+    index = root / "docs" / "README.md"
+    return [root / "README.md", index, *(index.parent / name for name in dict.fromkeys(_LINKED.findall(index.read_text())))]
 
 
 def prose_of(page: Path) -> str:

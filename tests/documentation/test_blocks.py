@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -27,7 +28,7 @@ def blocks_in(language: str) -> list[Block]:
     return [block for block in BLOCKS if block.language == language]
 
 
-def test_every_page_is_in_the_readme_and_every_block_has_its_language() -> None:
+def test_every_page_is_in_the_index_and_every_block_has_its_language() -> None:
     assert set(pages()) == {ROOT / "README.md", *(ROOT / "docs").rglob("*.md")}
     assert {block.language for block in BLOCKS} <= {"console", "json", "mermaid", "python", "text", "toml", "yaml"}
     assert [(page.name, found[0]) for page in pages() for found in INDENTED.finditer(prose_of(page))] == []
@@ -55,6 +56,36 @@ def test_programs_run(block: Block, tmp_path: Path) -> None:
     patient = f"from hypercache import limits; limits.CLIENT_TIMEOUT_SECONDS = {PATIENCE_SECONDS}\n"
     program = f"{patient}exec(compile({block.text!r}, {block.place!r}, 'exec'))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+
+
+SHOUT = """
+from twisted.internet.task import react
+from hypercache import Node, connect
+from hypercache.plugins.shout import Shout, Shouted
+
+async def main(reactor):
+    node = Node({"node.data_dir": "data"})
+    await node.start()
+    link = await connect(node.address, [Shout, Shouted])
+    assert await link.request(Shout(b"hi")) == Shouted(b"HI")
+    link.retire("done")
+    await node.stop()
+
+react(main)
+"""
+
+
+@pytest.mark.slow
+def test_a_node_answers_with_the_plugin_of_the_readme(tmp_path: Path) -> None:
+    (block,) = (each for each in blocks_of(ROOT / "README.md") if each.language == "python")
+    folder = tmp_path / "hypercache" / "plugins"
+    folder.mkdir(parents=True)
+    (folder / "shout.py").write_text(block.text)
+    # With -P the working directory is not searched, so that only PYTHONPATH can supply the plug-in.
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT), str(tmp_path)])}
+    command = [sys.executable, "-P", "-c", SHOUT]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=tmp_path, env=environment)
     assert done.returncode == 0, done.stderr
 
 
