@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin._limits import DOCTOR_DISK_FREE_SHARE, DOCTOR_EXPIRY_SECONDS, DOCTOR_MAXMEMORY_SHARE, HEALTH_EXPIRY_SECONDS
 from hypercache.admin._losses import store_list
 from hypercache.admin.health import NOTICE, WARNING, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
-from hypercache.limits import (
-    CLIENTS_MAX_COUNT,
-    DATABASES_COUNT,
-    DOCTOR_DISK_FREE_SHARE,
-    DOCTOR_EXPIRY_SECONDS,
-    DOCTOR_MAXMEMORY_SHARE,
-    HEALTH_EXPIRY_SECONDS,
-    MIB,
-)
+from hypercache.limits import CLIENTS_MAX_COUNT, DATABASES_COUNT, MIB
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,17 +5,11 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin._limits import HEALTH_CLOCK_OFFSET_SECONDS, HEALTH_EXPIRY_SECONDS, HEALTH_MEMORY_SHARE, HEALTH_REASON_SECONDS
 from hypercache.admin._losses import loss_messages
 from hypercache.admin.external_replicas import external_replicas_of
 from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
-from hypercache.limits import (
-    HEALTH_CLOCK_OFFSET_SECONDS,
-    HEALTH_EXPIRY_SECONDS,
-    HEALTH_LAG_SECONDS,
-    HEALTH_MEMORY_SHARE,
-    HEALTH_REASON_SECONDS,
-    LOSS_WARNING_SECONDS,
-)
+from hypercache.limits import HEALTH_LAG_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
 from hypercache.serving.reasons import CLOCK_AHEAD, CUT_OFF, DUPLICATE, DUPLICATE_MEMBER, ELECTION_OVERDUE, FORKED
 

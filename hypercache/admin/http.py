@@ -11,8 +11,9 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
+from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES
 from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
-from hypercache.limits import ADMIN_BODY_MAX_BYTES, OPERATORS_MAX_COUNT
+from hypercache.limits import OPERATORS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

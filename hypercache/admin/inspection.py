@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from twisted.internet.defer import ensureDeferred, gatherResults
 
+from hypercache.admin._limits import INSPECT_TIMEOUT_SECONDS
 from hypercache.errors import CommandError, InspectionError, MessageTooLargeError, RefusedError, RequestError
-from hypercache.limits import INSPECT_TIMEOUT_SECONDS
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.messages import GenericError, InspectRequest, InspectResponse

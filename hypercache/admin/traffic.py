@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.limits import TRAFFIC_INTERVAL_SECONDS, TRAFFIC_INTERVALS_COUNT
+from hypercache.admin._limits import TRAFFIC_INTERVALS_COUNT
+from hypercache.limits import TRAFFIC_INTERVAL_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

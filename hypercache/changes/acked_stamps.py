@@ -5,7 +5,7 @@ A version is identified by its stamp (`hypercache.changes.stamps`). A delta cons
 
 from __future__ import annotations
 
-from hypercache.limits import ACKNOWLEDGED_KEY_MAX_BYTES, ACKNOWLEDGED_MAX_COUNT
+from hypercache.changes._limits import ACKNOWLEDGED_KEY_MAX_BYTES, ACKNOWLEDGED_MAX_COUNT
 
 
 class AcknowledgedStamps:

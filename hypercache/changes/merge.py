@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from msgspec.structs import replace
 
+from hypercache.changes._limits import DISPLACED_MAX_BYTES
 from hypercache.changes.stamps import hlc_of, origin_of
 from hypercache.changes.version_vectors import Version, decide
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import DISPLACED_MAX_BYTES, KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
+from hypercache.limits import KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
 from hypercache.slots import slot_of
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.tags import Tagged, pack_tags, split_tags, unpack_tags

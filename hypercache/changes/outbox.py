@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
-from hypercache.limits import REPLICATION_OUTBOX_DISCOUNT_COUNT
+from hypercache.changes._limits import REPLICATION_OUTBOX_DISCOUNT_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.limits import TRACED_KEY_MAX_BYTES, TRACED_KEYS_MAX_COUNT
+from hypercache.changes._limits import TRACED_KEY_MAX_BYTES, TRACED_KEYS_MAX_COUNT
 
 if TYPE_CHECKING:
     from hypercache.wire.extension import Trace

@@ -11,9 +11,9 @@ from typing import Final
 
 import click
 
+from hypercache.cli._limits import CREDENTIAL_LEAD_SECONDS, CREDENTIAL_LIFE_DAYS
 from hypercache.cli.paths import HomePath
 from hypercache.errors import ConfigurationError
-from hypercache.limits import CREDENTIAL_LEAD_SECONDS, CREDENTIAL_LIFE_DAYS
 from hypercache.net.auth.credentials import ANY_NODE, Keyring, NodeCredential, instant
 from hypercache.net.auth.keyfile import add_key, read_keyring_or_empty
 from hypercache.wire.signing import KEY_BYTES

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from twisted.internet.defer import Deferred, DeferredList
 
+from hypercache.client._limits import CLIENT_TIMEOUT_SECONDS
 from hypercache.client.cluster import Cluster
 from hypercache.client.command_info import CommandTable, as_bytes, unsupported_reason
 from hypercache.client.commands import Commands
@@ -18,7 +19,6 @@ from hypercache.client.servers import parse_servers
 from hypercache.client.subscriptions import Handler, Subscriptions
 from hypercache.client.transactions import Transaction, TransactionRequest
 from hypercache.errors import CommandError, ConfigurationError, HyperCacheError
-from hypercache.limits import CLIENT_TIMEOUT_SECONDS
 from hypercache.net.reactor.interfaces import installed_reactor
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 
+from hypercache.client._limits import CLIENT_REQUESTS_MAX_COUNT, CLIENT_UNREAD_MAX_BYTES
 from hypercache.errors import BusyError, CommandError, LinkLostError
-from hypercache.limits import CLIENT_REQUESTS_MAX_COUNT, CLIENT_UNREAD_MAX_BYTES
 from hypercache.listeners import Listeners
 
 if TYPE_CHECKING:

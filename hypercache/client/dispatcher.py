@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, DeferredList
 
 from hypercache.backoff import Backoff
+from hypercache.client._limits import CLIENT_REQUESTS_MAX_COUNT, CLIENT_RETRY_FIRST_SECONDS, CLIENT_RETRY_MAX_SECONDS
 from hypercache.client.command_info import CommandTable, as_bytes
 from hypercache.client.connection import Argument, Connection, Request, pack
 from hypercache.client.topology import parse_redirect
 from hypercache.errors import BusyError, CommandError, DeadlineError, LinkLostError, UnreachableError
-from hypercache.limits import CLIENT_REQUESTS_MAX_COUNT, CLIENT_RETRY_FIRST_SECONDS, CLIENT_RETRY_MAX_SECONDS
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:

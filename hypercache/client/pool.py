@@ -6,13 +6,11 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import deferLater
 
+from hypercache.client._limits import CLIENT_SINGLE_MAX_COUNT
 from hypercache.client.dispatcher import RETRY_BACKOFF, RETRYABLE_ERRORS, RoutedRequest
 from hypercache.client.topology import parse_redirect
 from hypercache.errors import BusyError, CommandError, DeadlineError, LinkLostError, UnreachableError
-from hypercache.limits import (
-    CLIENT_SINGLE_IDLE_COUNT,
-    CLIENT_SINGLE_MAX_COUNT,
-)
+from hypercache.limits import CLIENT_SINGLE_IDLE_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from hypercache.cluster_state._limits import FORMER_RINGS_MAX_COUNT
 from hypercache.cluster_state.commands import AddMember, ForgetRings, SetMemberState
 from hypercache.cluster_state.effects import Effect
 from hypercache.cluster_state.plans import target_layout_of, target_of
 from hypercache.cluster_state.state import FormerRing, RingMember
-from hypercache.limits import FORMER_RINGS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable

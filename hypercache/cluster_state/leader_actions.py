@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.cluster_state._limits import RAFT_LEVEL_ENTRIES_COUNT
 from hypercache.cluster_state.commands import (
     BeginPlan,
     EndPlan,
@@ -28,7 +29,7 @@ from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_r
 from hypercache.cluster_state.state import UNITS, MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import workers_among
 from hypercache.cluster_state.zones import choose_voters
-from hypercache.limits import DATABASES_COUNT, RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
+from hypercache.limits import DATABASES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
 from hypercache.releases import FIRST_COMMITTED_LEVEL
 
 if TYPE_CHECKING:

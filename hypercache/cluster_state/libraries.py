@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hypercache.cluster_state._limits import LIBRARIES_MAX_BYTES
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.limits import LIBRARIES_MAX_BYTES
 from hypercache.scripting.libraries import duplicate_function
 
 if TYPE_CHECKING:

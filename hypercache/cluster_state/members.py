@@ -7,19 +7,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import xxhash
 
+from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.feature_level import level_refusal
 from hypercache.cluster_state.rings import is_last_holder
 from hypercache.cluster_state.state import ORDERED_SLOTS, ZONES, Member, MemberState, NodeKind, RingMember
 from hypercache.cluster_state.zones import uses_zones
-from hypercache.limits import (
-    MAX_NODES_COUNT,
-    MEMBER_TEXT_MAX_BYTES,
-    REMOVED_NODES_MAX_COUNT,
-    STORE_REPLICAS_MAX_COUNT,
-    VNODES_MAX_COUNT,
-)
+from hypercache.limits import MAX_NODES_COUNT, MEMBER_TEXT_MAX_BYTES, STORE_REPLICAS_MAX_COUNT, VNODES_MAX_COUNT
 from hypercache.slots import Placement
 
 if TYPE_CHECKING:

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state.commands import Code
-from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.state import PluginMetadata
-from hypercache.limits import (
+from hypercache.cluster_state._limits import (
     METADATA_ENTRIES_MAX_COUNT,
     METADATA_ENTRY_OVERHEAD_BYTES,
     METADATA_MAX_BYTES,
     METADATA_NAME_MAX_BYTES,
     METADATA_VALUE_MAX_BYTES,
-    STORE_NAME_MAX_BYTES,
 )
+from hypercache.cluster_state.commands import Code
+from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.state import PluginMetadata
+from hypercache.limits import STORE_NAME_MAX_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Collection

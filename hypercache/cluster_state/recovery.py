@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT
 from hypercache.cluster_state.losses import LOSSES_LEVEL
 from hypercache.cluster_state.state import Level, MemberState, NodeKind, RingMember
-from hypercache.limits import REMOVED_NODES_MAX_COUNT, VNODES_COUNT
+from hypercache.limits import VNODES_COUNT
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState

@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hypercache.cluster_state._limits import PLAN_MAX_BYTES
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.plans import decode_plan, target_layout_of
 from hypercache.cluster_state.state import MemberState, Plan
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import MEMBER_TEXT_MAX_BYTES, PLAN_MAX_BYTES, VNODES_MAX_COUNT
+from hypercache.limits import MEMBER_TEXT_MAX_BYTES, VNODES_MAX_COUNT
 from hypercache.releases import COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:

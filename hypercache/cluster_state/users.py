@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hypercache.cluster_state._limits import USER_NAME_MAX_BYTES, USER_RULES_MAX_BYTES, USERS_MAX_COUNT
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.limits import USER_NAME_MAX_BYTES, USER_RULES_MAX_BYTES, USERS_MAX_COUNT
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.commands import ChangeUsers, DropUser, SetUser

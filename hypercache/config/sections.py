@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 import msgspec
 
 from hypercache import limits
+from hypercache.config import _limits
 from hypercache.config.bounds import Spec
 from hypercache.former_names.orders import FormerOrders
 from hypercache.masking import masked_repr, masked_value
@@ -70,8 +71,8 @@ class RespSettings(_Section, frozen=True):
     role: Annotated[str, Spec(choices=("auto", "actual"))] = "auto"
     sentinel_names: tuple[str, ...] = ("mymaster",)
     sentinel_auth: bool = True
-    replica_backlog: Annotated[int, Spec(unit="bytes", min=1024)] = limits.REPLICA_BACKLOG_BYTES
-    replica_buffer: Annotated[int, Spec(unit="bytes", min=1024)] = limits.REPLICA_BUFFER_BYTES
+    replica_backlog: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BACKLOG_BYTES
+    replica_buffer: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BUFFER_BYTES
     replica_json: bool = False
 
 
@@ -139,7 +140,7 @@ class MemorySettings(_Section, frozen=True):
     maxmemory: Annotated[int, Spec(unit="bytes")] = 0
     policy: str = "none"
     samples: Annotated[int, Spec(min=1, max=(1 << 31) - 1)] = limits.EVICTION_SAMPLES_COUNT
-    expiry_budget: Annotated[float, Spec(unit="seconds", min=0.0001)] = limits.EXPIRY_TICK_BUDGET_SECONDS
+    expiry_budget: Annotated[float, Spec(unit="seconds", min=0.0001)] = _limits.EXPIRY_TICK_BUDGET_SECONDS
 
 
 class EncodingSettings(_Section, frozen=True):
@@ -162,8 +163,8 @@ class ReplicationSettings(_Section, frozen=True):
     """``[replication]``."""
 
     replicas: Annotated[int, Spec(min=1, max=limits.STORE_REPLICAS_MAX_COUNT)] = limits.REPLICAS_COUNT
-    repair_interval: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.REPAIR_INTERVAL_SECONDS
-    rebalance_rate: Annotated[int, Spec(unit="bytes")] = limits.REBALANCE_BYTES_PER_SECOND
+    repair_interval: Annotated[float, Spec(unit="seconds", min=0.1)] = _limits.REPAIR_INTERVAL_SECONDS
+    rebalance_rate: Annotated[int, Spec(unit="bytes")] = _limits.REBALANCE_BYTES_PER_SECOND
     lease: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LEASE_SECONDS
     window: Annotated[int, Spec(min=1)] = limits.REPLICATION_WINDOW_COUNT
     window_bytes: Annotated[int, Spec(unit="bytes", min=1024)] = limits.REPLICATION_WINDOW_BYTES
@@ -171,7 +172,7 @@ class ReplicationSettings(_Section, frozen=True):
     tombstones_max: int = limits.TOMBSTONES_MAX_COUNT
     tombstone_ttl: Annotated[float, Spec(unit="seconds")] = limits.TOMBSTONE_TTL_SECONDS
     clock_skew_max: Annotated[float, Spec(unit="seconds", min=0.001)] = limits.CLOCK_SKEW_MAX_SECONDS
-    last_copy_wait: Annotated[float, Spec(unit="seconds")] = limits.LAST_COPY_WAIT_SECONDS
+    last_copy_wait: Annotated[float, Spec(unit="seconds")] = _limits.LAST_COPY_WAIT_SECONDS
 
 
 class PersistenceSettings(_Section, frozen=True):
@@ -179,10 +180,10 @@ class PersistenceSettings(_Section, frozen=True):
 
     mode: Annotated[str, Spec(choices=("none", "snapshot", "log", "storage"))] = "none"
     fsync: Annotated[str, Spec(choices=("always", "everysec", "no"))] = "everysec"
-    snapshot_after: tuple[str, ...] = limits.PERSIST_SNAPSHOTS
-    rewrite_after: Annotated[int, Spec(unit="bytes")] = limits.PERSIST_REWRITE_BYTES
-    rewrite_growth: int = limits.PERSIST_REWRITE_PERCENT
-    segment: Annotated[int, Spec(unit="bytes", min=4096)] = limits.PERSIST_SEGMENT_BYTES
+    snapshot_after: tuple[str, ...] = _limits.PERSIST_SNAPSHOTS
+    rewrite_after: Annotated[int, Spec(unit="bytes")] = _limits.PERSIST_REWRITE_BYTES
+    rewrite_growth: int = _limits.PERSIST_REWRITE_PERCENT
+    segment: Annotated[int, Spec(unit="bytes", min=4096)] = _limits.PERSIST_SEGMENT_BYTES
 
 
 class StorageSettings(_Section, frozen=True):
@@ -192,10 +193,10 @@ class StorageSettings(_Section, frozen=True):
     url: Annotated[str, Spec(secret=True)] = ""
     url_file: Annotated[str, Spec(path=True)] = ""
     path: Annotated[str, Spec(path=True)] = ""
-    batch: Annotated[int, Spec(min=1)] = limits.STORAGE_BATCH_COUNT
-    flush_interval: Annotated[float, Spec(unit="seconds")] = limits.STORAGE_FLUSH_SECONDS
-    queue: Annotated[int, Spec(min=1)] = limits.STORAGE_QUEUE_MAX_COUNT
-    timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.STORAGE_TIMEOUT_SECONDS
+    batch: Annotated[int, Spec(min=1)] = _limits.STORAGE_BATCH_COUNT
+    flush_interval: Annotated[float, Spec(unit="seconds")] = _limits.STORAGE_FLUSH_SECONDS
+    queue: Annotated[int, Spec(min=1)] = _limits.STORAGE_QUEUE_MAX_COUNT
+    timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = _limits.STORAGE_TIMEOUT_SECONDS
 
 
 class LoadingSettings(_Section, frozen=True):
@@ -203,12 +204,12 @@ class LoadingSettings(_Section, frozen=True):
 
     loader: str = ""
     stores: tuple[str, ...] = ("default",)
-    ttl: Annotated[float, Spec(unit="seconds")] = limits.LOADING_TTL_SECONDS
-    negative_ttl: Annotated[float, Spec(unit="seconds")] = limits.LOADING_NEGATIVE_TTL_SECONDS
+    ttl: Annotated[float, Spec(unit="seconds")] = _limits.LOADING_TTL_SECONDS
+    negative_ttl: Annotated[float, Spec(unit="seconds")] = _limits.LOADING_NEGATIVE_TTL_SECONDS
     stale: Annotated[float, Spec(unit="seconds")] = 0.0
     beta: float = 1.0
-    timeout: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.LOADING_TIMEOUT_SECONDS
-    concurrency: Annotated[int, Spec(min=1)] = limits.LOADING_CONCURRENCY_COUNT
+    timeout: Annotated[float, Spec(unit="seconds", min=0.01)] = _limits.LOADING_TIMEOUT_SECONDS
+    concurrency: Annotated[int, Spec(min=1)] = _limits.LOADING_CONCURRENCY_COUNT
 
 
 class ProxySettings(_Section, frozen=True):
@@ -216,7 +217,7 @@ class ProxySettings(_Section, frozen=True):
 
     coalesce: bool = True
     near_cache: Annotated[int, Spec(unit="bytes")] = 0
-    near_cache_max_age: Annotated[float, Spec(unit="seconds", min=0.001)] = limits.NEAR_MAX_AGE_SECONDS
+    near_cache_max_age: Annotated[float, Spec(unit="seconds", min=0.001)] = _limits.NEAR_MAX_AGE_SECONDS
     near_cache_stores: tuple[str, ...] = ()
     read_from: Annotated[str, Spec(choices=("primary", "replica", "nearest"))] = "primary"
     read_from_stores: tuple[str, ...] = ()
@@ -231,12 +232,12 @@ class ProxySettings(_Section, frozen=True):
 class RaftSettings(_Section, frozen=True):
     """``[raft]``: the log that all members share."""
 
-    heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.RAFT_HEARTBEAT_SECONDS
-    election: Annotated[float, Spec(unit="seconds", min=0.05)] = limits.RAFT_ELECTION_SECONDS
+    heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = _limits.RAFT_HEARTBEAT_SECONDS
+    election: Annotated[float, Spec(unit="seconds", min=0.05)] = _limits.RAFT_ELECTION_SECONDS
     lease: bool = False
     segment: Annotated[int, Spec(unit="bytes", min=4096)] = limits.RAFT_SEGMENT_BYTES
-    snapshot_after: Annotated[int, Spec(unit="bytes", min=4096)] = limits.RAFT_SNAPSHOT_AFTER_BYTES
-    keep: int = limits.RAFT_KEEP_ENTRIES_COUNT
+    snapshot_after: Annotated[int, Spec(unit="bytes", min=4096)] = _limits.RAFT_SNAPSHOT_AFTER_BYTES
+    keep: int = _limits.RAFT_KEEP_ENTRIES_COUNT
     voters: Annotated[int, Spec(min=1, max=limits.RAFT_VOTERS_MAX_COUNT)] = limits.RAFT_VOTERS_MAX_COUNT
     out_after: Annotated[float, Spec(unit="seconds")] = limits.RAFT_OUT_AFTER_SECONDS
 
@@ -249,7 +250,7 @@ class SecuritySettings(_Section, frozen=True):
     key_file: Annotated[str, Spec(path=True)] = ""
     signing: bool = True
     signature: Annotated[str, Spec(choices=("aes-gmac", "hmac-sha256"))] = "aes-gmac"
-    clock_skew: Annotated[float, Spec(unit="seconds")] = limits.CREDENTIAL_SKEW_SECONDS
+    clock_skew: Annotated[float, Spec(unit="seconds")] = _limits.CREDENTIAL_SKEW_SECONDS
     failure_delay: Annotated[float, Spec(unit="seconds")] = limits.AUTH_FAILURE_DELAY_SECONDS
 
 
@@ -305,7 +306,7 @@ class PluginSettings(_Section, frozen=True):
 class JSONSettings(_Section, frozen=True):
     """``[json]``: the bundled plug-in for JSON documents."""
 
-    document_max: Annotated[int, Spec(unit="bytes", min=1024)] = limits.JSON_DOCUMENT_MAX_BYTES
+    document_max: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.JSON_DOCUMENT_MAX_BYTES
 
 
 class SearchSettings(_Section, frozen=True):

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
 
+from hypercache.external_replicas._limits import REPLICA_OPEN_SECONDS, REPLICA_TIMEOUT_SECONDS
 from hypercache.external_replicas.encoder import FIELD_TTLS, JSON
 from hypercache.external_replicas.full_copy import END_MARK_BYTES, FullCopy
 from hypercache.external_replicas.stream import ReplicationStream
-from hypercache.limits import OUTPUT_PIECE_BYTES, REPLICA_OPEN_SECONDS, REPLICA_TIMEOUT_SECONDS
+from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.protocol import OutputProducer
 from hypercache.resp.external_replicas import ExternalReplicaReport
 from hypercache.resp.replies import error

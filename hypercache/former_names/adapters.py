@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.former_names import search, serving
+from hypercache.former_names._moved_limits import HOMES, add_moved_limits, take_assigned
 from hypercache.former_names.protocols import add_contract_members, declare_store_time
 from hypercache.listeners import Listeners
 
@@ -255,6 +256,8 @@ ADAPTERS: Final = {
     "cluster.fences.majority_fence": serving.adapt_majority_fence,
     "cluster.fences.stall_fence": serving.adapt_stall_fence,
     "core.contracts": add_contract_members,
+    "limits": add_moved_limits,
+    **dict.fromkeys(HOMES, take_assigned),
     "proxy.reads": _add_serve_near,
     "proxy.router": _add_batches,
     "replication.stream.feed": _add_holds,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS
+from hypercache.limits import REPORTS_SECONDS
+from hypercache.net._limits import REPORTS_MAX_COUNT
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

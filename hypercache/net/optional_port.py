@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import ClientFactory, Factory, Protocol
 
-from hypercache.limits import PORT_RELEASE_SECONDS
+from hypercache.net._limits import PORT_RELEASE_SECONDS
 from hypercache.net.addresses import ANYWHERE
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.logger import LogLevel
 
-from hypercache.limits import OUTAGE_CHANGED_SECONDS, OUTAGE_REPEATED_SECONDS
+from hypercache.net._limits import OUTAGE_CHANGED_SECONDS, OUTAGE_REPEATED_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

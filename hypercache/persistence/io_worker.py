@@ -19,7 +19,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.errors import BusyError, StorageError
-from hypercache.limits import RAFT_JOURNAL_JOBS_MAX_COUNT
+from hypercache.persistence._limits import RAFT_JOURNAL_JOBS_MAX_COUNT
 from hypercache.persistence.aio_fsync import KernelSync
 
 if TYPE_CHECKING:

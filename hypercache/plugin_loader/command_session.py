@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 
 from hypercache.errors import CommandError
-from hypercache.limits import NESTED_REQUESTS_MAX_COUNT
+from hypercache.plugin_loader._limits import NESTED_REQUESTS_MAX_COUNT
 from hypercache.plugin_loader.stores import RestrictedStore
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.internal_request import runs_locally

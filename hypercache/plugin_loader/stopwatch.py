@@ -14,7 +14,8 @@ from zope.interface import directlyProvides
 from zope.interface.interface import Method
 
 from hypercache.interfaces import IConflictResolver, IEvictionPolicy
-from hypercache.limits import PLUGIN_SLOW_SECONDS, REPORTS_SECONDS
+from hypercache.limits import REPORTS_SECONDS
+from hypercache.plugin_loader._limits import PLUGIN_SLOW_SECONDS
 from hypercache.plugin_loader.generators import relayed
 from hypercache.resp.table import Shares
 

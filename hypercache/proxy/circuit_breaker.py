@@ -8,13 +8,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.backoff import Backoff
-from hypercache.limits import (
-    BREAKER_BACKOFF_MAX_SECONDS,
-    BREAKER_BACKOFF_SECONDS,
-    BREAKER_FAILURES_COUNT,
-    BREAKER_GRACE_SECONDS,
-    FORWARD_TIMEOUT_SECONDS,
-)
+from hypercache.limits import BREAKER_BACKOFF_MAX_SECONDS, BREAKER_BACKOFF_SECONDS, BREAKER_FAILURES_COUNT, FORWARD_TIMEOUT_SECONDS
+from hypercache.proxy._limits import BREAKER_GRACE_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

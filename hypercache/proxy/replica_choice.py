@@ -6,7 +6,13 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import HEDGE_BURST_COUNT, HEDGE_EXTRA_SHARE, HEDGE_MIN_SECONDS, HEDGE_SAMPLES_COUNT, HEDGE_SAMPLES_MIN_COUNT
+from hypercache.proxy._limits import (
+    HEDGE_BURST_COUNT,
+    HEDGE_EXTRA_SHARE,
+    HEDGE_MIN_SECONDS,
+    HEDGE_SAMPLES_COUNT,
+    HEDGE_SAMPLES_MIN_COUNT,
+)
 
 if TYPE_CHECKING:
     import random

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.errors import ConfigurationChangeError, MalformedMessageError
-from hypercache.limits import RAFT_MEMBERS_MAX_COUNT, RAFT_VOTERS_MAX_COUNT
+from hypercache.limits import RAFT_VOTERS_MAX_COUNT
+from hypercache.raft._limits import RAFT_MEMBERS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

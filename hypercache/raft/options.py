@@ -5,13 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import (
-    RAFT_APPEND_MAX_BYTES,
+from hypercache.limits import RAFT_APPEND_MAX_BYTES, RAFT_CHUNK_BYTES, RAFT_READS_MAX_COUNT
+from hypercache.raft._limits import (
     RAFT_CATCH_UP_MAX_BYTES,
-    RAFT_CHUNK_BYTES,
     RAFT_INFLIGHT_MAX_BYTES,
     RAFT_INFLIGHT_MAX_COUNT,
-    RAFT_READS_MAX_COUNT,
     RAFT_SNAPSHOT_HEADER_MAX_BYTES,
     RAFT_UNCOMMITTED_MAX_BYTES,
 )

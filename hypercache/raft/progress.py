@@ -7,7 +7,7 @@ from enum import Enum
 
 import msgspec
 
-from hypercache.limits import RAFT_REQUESTS_MAX_COUNT
+from hypercache.raft._limits import RAFT_REQUESTS_MAX_COUNT
 from hypercache.raft.snapshot import SnapshotMeta
 
 

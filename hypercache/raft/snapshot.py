@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import RAFT_SNAPSHOT_HEADER_MAX_BYTES
+from hypercache.raft._limits import RAFT_SNAPSHOT_HEADER_MAX_BYTES
 from hypercache.raft.configuration import Configuration, decode_configuration
 
 HAVE_ALL: Final = (1 << 64) - 1

@@ -14,7 +14,7 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
-from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import REST_TICK_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
@@ -22,6 +22,7 @@ from hypercache.raft import EntryType, Raft, Ready
 from hypercache.raft.leader import Leader
 from hypercache.raft.log import UNKNOWN_TERM
 from hypercache.raft.sessions import proposal_of
+from hypercache.raft_driver._limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS
 from hypercache.raft_driver.applier import EntryApplier, Loaded
 from hypercache.raft_driver.proposals import Proposals
 from hypercache.raft_driver.reads import Reads

@@ -11,9 +11,9 @@ from zope.interface import implementer
 from hypercache.core.handlers import RaftFastPath
 from hypercache.errors import BusyError, HyperCacheError, MalformedMessageError, MessageTooLargeError, RequestError
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import RAFT_ANSWERS_MAX_COUNT
 from hypercache.net.peers.sender_check import check_sender
 from hypercache.raft.reads import NOT_LEADER
+from hypercache.raft_driver._limits import RAFT_ANSWERS_MAX_COUNT
 from hypercache.wire import ErrorCode, Message, Status
 from hypercache.wire.messages import (
     AppendEntries,

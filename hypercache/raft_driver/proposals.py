@@ -8,8 +8,8 @@ import msgspec
 from twisted.internet.defer import Deferred, fail
 
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, TransferringError
-from hypercache.limits import RAFT_PROPOSALS_MAX_BYTES, RAFT_PROPOSALS_MAX_COUNT
 from hypercache.raft.sessions import sequence_of
+from hypercache.raft_driver._limits import RAFT_PROPOSALS_MAX_BYTES, RAFT_PROPOSALS_MAX_COUNT
 from hypercache.serving import Verdict
 from hypercache.wire.codes import Status
 

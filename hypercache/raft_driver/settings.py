@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import RAFT_SPARED_MAX_BYTES
 from hypercache.raft import Options
+from hypercache.raft_driver._limits import RAFT_SPARED_MAX_BYTES
 
 if TYPE_CHECKING:
     from hypercache.config import Settings

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
-from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
+from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES
+from hypercache.raft_stores._limits import RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.resp import CommandTable, ServerContext, built_in_commands
 from hypercache.resp.blobs import patch_
 from hypercache.resp.execution import run_at

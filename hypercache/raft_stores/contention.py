@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
-from hypercache.limits import RAFT_RETRY_PRIORITY_SECONDS
+from hypercache.raft_stores._limits import RAFT_RETRY_PRIORITY_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -13,15 +13,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, MalformedMessageError, NotLeaderError, OutcomeUnknownError
-from hypercache.limits import (
-    RAFT_APPEND_MAX_BYTES,
-    RAFT_BLOB_MAX_BYTES,
+from hypercache.limits import RAFT_APPEND_MAX_BYTES, RAFT_BLOB_MAX_BYTES, request_size
+from hypercache.raft_stores._limits import (
     RAFT_COMMAND_MAX_BYTES,
     RAFT_EVICTION_BATCH_COUNT,
     RAFT_GATHER_AGAIN_SECONDS,
     RAFT_GATHER_BYTES,
     RAFT_GATHER_SECONDS,
-    request_size,
 )
 from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention

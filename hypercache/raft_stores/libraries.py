@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.commands import ChangeLibraries, decode_outcome, proposal
-from hypercache.limits import SCATTER_GATHER_TIMEOUT_SECONDS
+from hypercache.raft_stores._limits import SCATTER_GATHER_TIMEOUT_SECONDS
 from hypercache.raft_stores.gateway import UNKNOWN, Log, refusal_line
 from hypercache.resp.replies import OK, error
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import EXPIRY_TICK_SECONDS, RAFT_EVICTION_BATCH_COUNT
+from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.raft_stores._limits import RAFT_EVICTION_BATCH_COUNT
 from hypercache.raft_stores.batches import batch_entry
 from hypercache.raft_stores.evictions import eviction
 

@@ -11,8 +11,9 @@ from hypercache.cluster_state.commands import ChangeMetadata, Code, FlushMetadat
 from hypercache.cluster_state.metadata import members_without, size_error
 from hypercache.cluster_state.state import Level
 from hypercache.errors import CommandError
-from hypercache.limits import JOIN_TIMEOUT_SECONDS, METADATA_REPORT_SECONDS
+from hypercache.limits import JOIN_TIMEOUT_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.raft_stores._limits import METADATA_REPORT_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER, UNKNOWN, Log, refusal_line
 
 if TYPE_CHECKING:

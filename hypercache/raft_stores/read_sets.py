@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.entries import PREFIX_BYTES, EntryKind, split_entry
 from hypercache.errors import CommandError, MalformedMessageError
-from hypercache.limits import RAFT_READ_SET_ENTRIES_COUNT
+from hypercache.raft_stores._limits import RAFT_READ_SET_ENTRIES_COUNT
 from hypercache.raft_stores.applier import logged_commands
 from hypercache.raft_stores.batches import Unit, batch_entry, decode_batch, encode_unit
 from hypercache.resp.execution.batch import batch, batch_request, parse_batch

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.limits import (
+from hypercache.raft_stores._limits import (
     RAFT_RESERVATION_KEYS_MAX_BYTES,
     RAFT_RESERVATION_MAX_SECONDS,
     RAFT_RESERVATION_RENEW_SECONDS,

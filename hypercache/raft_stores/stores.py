@@ -17,8 +17,8 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.state import Level, StoreDefinition
 from hypercache.errors import ConfigurationError, MalformedMessageError
-from hypercache.limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.listeners import Listeners
+from hypercache.raft_stores._limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.raft_stores.applier import Applier
 from hypercache.raft_stores.batches import CURRENT_RULES, decode_batch, encode_answer
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames

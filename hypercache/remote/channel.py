@@ -11,7 +11,7 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 
 from hypercache.errors import HyperCacheError, RemoteError
-from hypercache.limits import REMOTE_PIECE_BYTES, REMOTE_PIECES_PER_STEP_COUNT
+from hypercache.remote._limits import REMOTE_PIECE_BYTES, REMOTE_PIECES_PER_STEP_COUNT
 from hypercache.remote.messages import Refusal, Result
 from hypercache.wire.messages import GenericError, RemoteRequest, RemoteResponse
 

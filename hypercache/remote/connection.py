@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.python.failure import Failure
 
 from hypercache.errors import RemoteError
-from hypercache.limits import REMOTE_DIAL_SECONDS, REMOTE_WINDOW_BYTES
+from hypercache.remote._limits import REMOTE_DIAL_SECONDS, REMOTE_WINDOW_BYTES
 from hypercache.remote.channel import Channel
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache import limits
 from hypercache.cluster_state.commands import CopyFromRemote
 from hypercache.cluster_state.remotes import as_source, as_standby, copy_definitions, definitions_of, hold_reason, losses_of
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
+from hypercache.remote import _limits
 from hypercache.remote.local_cluster import require_pair
 from hypercache.remote.messages import Exchange, Exchanged, Poll, Standing, Summary
 from hypercache.remote.reports import join_reports
@@ -54,7 +54,7 @@ def standing_of(remote: Remote) -> Standing:
 def addresses_in(reports: Mapping[int, NodeReport | None]) -> tuple[str, ...]:
     """Return the addresses of some of a cluster's nodes; none unless all have reported."""
     addresses = {each.address for each in reports.values() if each is not None} - {""} if None not in reports.values() else ()
-    return tuple(sorted(addresses))[: limits.REMOTE_ADDRESSES_MAX_COUNT]
+    return tuple(sorted(addresses))[: _limits.REMOTE_ADDRESSES_MAX_COUNT]
 
 
 def with_standing(state: ControlState, remote: Remote, peer: Standing) -> Remote:
@@ -132,27 +132,27 @@ class Exchanger:
                 self._addresses = addresses_in(await cluster.poll(Poll(name)))
             if remote.stop_token != token:
                 token, stopped_at = remote.stop_token, cluster.clock.seconds()
-            elif token and cluster.clock.seconds() > stopped_at + limits.REMOTE_PROMOTE_SECONDS:
+            elif token and cluster.clock.seconds() > stopped_at + _limits.REMOTE_PROMOTE_SECONDS:
                 with suppress(RemoteError):
                     await cluster.update(name, partial(without_stop, token))
-            await deferLater(cluster.clock, limits.REMOTE_EXCHANGE_SECONDS)
+            await deferLater(cluster.clock, _limits.REMOTE_EXCHANGE_SECONDS)
 
     async def _keep_exchanging(self, name: str, pair_id: int) -> None:
         cluster, connection, checkpoint_at = self._cluster, self._connect(), 0.0
         try:
             if cluster.remote(name).role is Role.STANDBY:
                 # ADD records the pair at the source last.
-                await deferLater(cluster.clock, limits.REMOTE_OFFLINE_SECONDS)
+                await deferLater(cluster.clock, _limits.REMOTE_OFFLINE_SECONDS)
             while (remote := cluster.state().remotes.get(name)) is not None and remote.pair_id == pair_id:
                 try:
                     is_accepted = await self.exchange(remote, connection) is not None
                     self._member.refusals.pop(pair_id, None)
                     if is_accepted and cluster.clock.seconds() >= checkpoint_at:
                         await cluster.update(name, partial(_with_checkpoint, remote, remote.checkpoint + 1))
-                        checkpoint_at = cluster.clock.seconds() + limits.REMOTE_RECORD_SECONDS
+                        checkpoint_at = cluster.clock.seconds() + _limits.REMOTE_RECORD_SECONDS
                 except RemoteError as error:
                     await self._note_failure(remote, error, connection)
-                await deferLater(cluster.clock, limits.REMOTE_EXCHANGE_SECONDS)
+                await deferLater(cluster.clock, _limits.REMOTE_EXCHANGE_SECONDS)
         finally:
             connection.close()
 
@@ -175,9 +175,9 @@ class Exchanger:
             if self._cluster.is_current and not hold_reason(self._cluster.state(), remote):
                 definitions, digest = self._definitions(remote)
                 request = replace(request, digest=digest)
-        reply: Exchanged = await connection.ask(remote, request, limits.REMOTE_DIAL_SECONDS)
+        reply: Exchanged = await connection.ask(remote, request, _limits.REMOTE_DIAL_SECONDS)
         if reply.lacks_definitions:
-            reply = await connection.ask(remote, replace(request, definitions=definitions), limits.REMOTE_SILENCE_SECONDS)
+            reply = await connection.ask(remote, replace(request, definitions=definitions), _limits.REMOTE_SILENCE_SECONDS)
         await self.meet(reply.standing)
         if (reply.standing.role, reply.standing.epoch) == (remote.role, remote.epoch):
             advice = "run PROMOTE with FORCE at one" if remote.role is Role.STANDBY else "remove the remote"
@@ -249,14 +249,14 @@ class Exchanger:
 
     async def _record(self, remote: Remote, summary: Summary) -> None:
         """Keep the time in the cluster state, for a standby that restarts after its source has gone."""
-        complete_ms, losses = summary.complete_ms - int(limits.REMOTE_UNSYNCED_SECONDS * 1000), summary.standby_losses
+        complete_ms, losses = summary.complete_ms - int(_limits.REMOTE_UNSYNCED_SECONDS * 1000), summary.standby_losses
         if losses != losses_of(self._cluster.state(), remote) or losses is None:
             return
 
         def recorded(current: Remote | None) -> Remote | None:
             if current is None or (current.pair_id, current.epoch) != (remote.pair_id, remote.epoch):
                 return current
-            is_due = complete_ms > current.complete_ms + limits.REMOTE_RECORD_SECONDS * 1000
+            is_due = complete_ms > current.complete_ms + _limits.REMOTE_RECORD_SECONDS * 1000
             has_stepped_back = 0 < summary.complete_ms < current.complete_ms
             return replace(current, complete_ms=complete_ms, losses=losses) if is_due or has_stepped_back else current
 

@@ -11,7 +11,7 @@ from hypercache.cluster_state.commands import ChangeRemote, Code, decode_outcome
 from hypercache.cluster_state.losses import are_losses_counted
 from hypercache.cluster_state.remotes import covered_stores
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, RemoteError
-from hypercache.limits import REMOTE_FORWARD_WINDOW_BYTES, REMOTE_POLL_SECONDS
+from hypercache.remote._limits import REMOTE_FORWARD_WINDOW_BYTES, REMOTE_POLL_SECONDS
 from hypercache.remote.channel import Channel
 from hypercache.remote.connection import ignore, within
 from hypercache.remote.messages import NodeReport, Poll

@@ -11,7 +11,8 @@ from twisted.logger import Logger
 from hypercache.changes.stamps import make_stamp
 from hypercache.cluster_state.remotes import covered_stores, covers, hold_reason, losses_of, write_refusals
 from hypercache.cluster_state.state import ControlState, Role
-from hypercache.limits import REMOTE_OFFLINE_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
+from hypercache.remote._limits import REMOTE_OFFLINE_SECONDS
 from hypercache.remote.messages import NodeReport, Summary
 from hypercache.remote.reports import rows_of
 from hypercache.remote.source.sender import Sender

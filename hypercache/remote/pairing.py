@@ -24,9 +24,10 @@ from hypercache.cluster_state.remotes import (
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.cluster_state.state import Remote, Role
 from hypercache.errors import ConfigurationError, RemoteError
-from hypercache.limits import REMOTE_ADDRESSES_MAX_COUNT, REMOTE_DIAL_SECONDS, REMOTE_SILENCE_SECONDS, REMOTES_MAX_COUNT
+from hypercache.limits import REMOTES_MAX_COUNT
 from hypercache.net.addresses import format_address, parse_address
 from hypercache.releases import describe_level
+from hypercache.remote._limits import REMOTE_ADDRESSES_MAX_COUNT, REMOTE_DIAL_SECONDS, REMOTE_SILENCE_SECONDS
 from hypercache.remote.connection import within
 from hypercache.remote.exchange import addresses_in, standing_of
 from hypercache.remote.local_cluster import require_pair

@@ -16,7 +16,8 @@ from twisted.internet.task import deferLater
 from hypercache.cluster_state.remotes import as_source, as_standby, definitions_of, hold_reason, losses_of, standby_of
 from hypercache.cluster_state.state import MemberState, Role
 from hypercache.errors import RemoteError
-from hypercache.limits import FEED_INTERVAL_SECONDS, REMOTE_DIAL_SECONDS, REMOTE_PROMOTE_SECONDS
+from hypercache.limits import FEED_INTERVAL_SECONDS
+from hypercache.remote._limits import REMOTE_DIAL_SECONDS, REMOTE_PROMOTE_SECONDS
 from hypercache.remote.connection import within
 from hypercache.remote.exchange import standing_of, without_stop
 from hypercache.remote.local_cluster import require_pair

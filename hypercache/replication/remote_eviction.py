@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.limits import REMOTE_EVICTION_MAX_COUNT, REMOTE_EVICTION_SLICE_COUNT
+from hypercache.replication._limits import REMOTE_EVICTION_MAX_COUNT, REMOTE_EVICTION_SLICE_COUNT
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:

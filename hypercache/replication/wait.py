@@ -6,7 +6,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import BULK_WAIT_SECONDS, WAIT_CAPTURE_SECONDS, WAIT_CAPTURES_MAX_COUNT
+from hypercache.replication._limits import BULK_WAIT_SECONDS, WAIT_CAPTURE_SECONDS, WAIT_CAPTURES_MAX_COUNT
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.write_history import WriteHistory
 

@@ -6,7 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import QUORUM, RAFT
-from hypercache.limits import WAIT_FAILURES_MAX_COUNT
+from hypercache.replication._limits import WAIT_FAILURES_MAX_COUNT
 from hypercache.resp.client_writes import OTHERS, NodeFailure
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
-from hypercache.limits import GLOB_PATTERN_MAX_BYTES
+from hypercache.resp._limits import GLOB_PATTERN_MAX_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -9,14 +9,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import (
-    ARGUMENT_MIN_BYTES,
+from hypercache.limits import ARGUMENT_MIN_BYTES, QUERY_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
+from hypercache.resp._limits import (
     ARGUMENTS_MAX_COUNT,
     INLINE_MAX_BYTES,
-    QUERY_BUFFER_MAX_BYTES,
     UNAUTHENTICATED_ARGUMENTS_MAX_COUNT,
     UNAUTHENTICATED_BULK_MAX_BYTES,
-    VALUE_MAX_BYTES,
 )
 
 _BIG_BULK_BYTES: Final = 32 * 1024

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from hypercache.limits import (
+from hypercache.limits import STORE_NAME_MAX_BYTES
+from hypercache.listeners import Listeners
+from hypercache.resp._limits import (
     SENTINEL_ALIASES_MAX_COUNT,
     SENTINEL_REFERRAL_SECONDS,
     SENTINEL_REFERRALS_MAX_COUNT,
     SENTINEL_SHARE_SECONDS,
-    STORE_NAME_MAX_BYTES,
 )
-from hypercache.listeners import Listeners
 from hypercache.resp.metadata.traits import DISCOVERY
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.resp.sentinel_events import EVENT_CHANNELS, MasterState, events

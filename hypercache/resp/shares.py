@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from hypercache.errors import CommandError
-from hypercache.limits import ASYNC_COMMAND_TIMEOUT_SECONDS
+from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, Shares, command

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
+from hypercache.resp._limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
 from hypercache.resp.replies import array, bulk, integer
 from hypercache.slots import SLOTS
 

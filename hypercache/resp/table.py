@@ -14,7 +14,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.former_names.orders import FormerOrders
-from hypercache.limits import ASYNC_COMMAND_TIMEOUT_SECONDS
+from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array

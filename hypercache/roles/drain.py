@@ -8,8 +8,9 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 
-from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, SCRIPT_STOP_SECONDS
+from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.roles._limits import SCRIPT_STOP_SECONDS
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.script_stop import finish_script
 from hypercache.roles.process.step_down import deliver_bulk, hand_over

@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 
-from hypercache.limits import EXPIRY_TICK_SECONDS, MAINTENANCE_PAUSE_SECONDS, MAINTENANCE_STEP_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import EXPIRY_TICK_SECONDS, REST_TICK_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.roles._limits import MAINTENANCE_PAUSE_SECONDS, MAINTENANCE_STEP_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall

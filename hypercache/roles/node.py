@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin.dashboard.events import EventLog
-from hypercache.limits import READY_STALLED_SECONDS
+from hypercache.roles._limits import READY_STALLED_SECONDS
 from hypercache.roles.assembly import assemble_node
 from hypercache.roles.local_connection import LocalConnection
 from hypercache.roles.node_context import NodeContext

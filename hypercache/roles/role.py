@@ -10,10 +10,11 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from hypercache.admin.http import admin_site
-from hypercache.limits import READY_ALONE_SECONDS, READY_NO_LEADER_SECONDS
+from hypercache.limits import READY_NO_LEADER_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.plugin_loader import log_plugins
+from hypercache.roles._limits import READY_ALONE_SECONDS
 from hypercache.roles.ordered_services import OrderedServices, Step
 from hypercache.roles.process.readiness import ReadinessWait
 from hypercache.roles.settings.reload import apply_settings

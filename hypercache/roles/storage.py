@@ -13,9 +13,10 @@ from twisted.logger import Logger, LogLevel
 
 from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.errors import BackendError
-from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
+from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.roles._limits import STORAGE_COLLECT_COUNT
 from hypercache.roles.base import RoleContext
 from hypercache.roles.ordered_services import Step
 from hypercache.roles.process.tuning import log_shutdown_timeout

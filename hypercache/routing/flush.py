@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import EMPTYING_SLICE_COUNT, FORWARD_RETRY_FIRST_SECONDS, FORWARD_TIMEOUT_SECONDS
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import OK, error, integer
+from hypercache.routing._limits import EMPTYING_SLICE_COUNT, FORWARD_RETRY_FIRST_SECONDS
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:

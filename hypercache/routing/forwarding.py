@@ -23,15 +23,11 @@ from hypercache.errors import (
 from hypercache.levels import ASYNC
 from hypercache.limits import (
     FORWARD_BATCH_BYTES,
-    FORWARD_LONG_MAX_BYTES,
     FORWARD_MAX_BYTES,
-    FORWARD_RETRY_FIRST_SECONDS,
     FORWARD_RETRY_MAX_SECONDS,
     FORWARD_TIMEOUT_SECONDS,
-    FORWARD_WAITS_MAX_COUNT,
     FORWARDS_MAX_COUNT,
     KEPT_VALUE_MIN_BYTES,
-    REMOTE_COMMAND_SECONDS,
 )
 from hypercache.net.peers.retry import RETRYABLE_CODES
 from hypercache.resp.execution.call import INTERNAL_ERROR
@@ -42,6 +38,12 @@ from hypercache.resp.metadata.traits import ASKS_REMOTE
 from hypercache.resp.replies import Pieces, error, request_parts
 from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies, split_replies
 from hypercache.resp.table import Command
+from hypercache.routing._limits import (
+    FORWARD_LONG_MAX_BYTES,
+    FORWARD_RETRY_FIRST_SECONDS,
+    FORWARD_WAITS_MAX_COUNT,
+    REMOTE_COMMAND_SECONDS,
+)
 from hypercache.routing.cancellation import CancellableRequest
 from hypercache.routing.send_queues import QueuedMessage, SendQueues
 from hypercache.wire import ErrorCode, Extension

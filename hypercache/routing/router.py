@@ -10,13 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import LinkLostError
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import (
-    FORWARD_ABANDON_SECONDS,
-    FORWARD_TIMEOUT_SECONDS,
-    FORWARD_WAIT_SHARE,
-    OUTDATED_STATE_SECONDS,
-    REDIRECT_DELAY_SECONDS,
-)
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
 from hypercache.replication.quorum.guard import bounded
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.local_run import run_here
@@ -34,6 +28,7 @@ from hypercache.resp.placement import (
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
 from hypercache.ring import NO_NODE
+from hypercache.routing._limits import FORWARD_ABANDON_SECONDS, OUTDATED_STATE_SECONDS, REDIRECT_DELAY_SECONDS
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
 from hypercache.routing.pending_batch import PendingBatch, collect_replies

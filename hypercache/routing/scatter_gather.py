@@ -11,7 +11,7 @@ import msgspec
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
 from hypercache.levels import QUORUM
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS, SCATTER_PAUSE_SECONDS
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_MAX_SECONDS, SCATTER_PAUSE_SECONDS
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
 from hypercache.resp.execution.call import INTERNAL_ERROR
@@ -21,6 +21,7 @@ from hypercache.resp.execution.read_only import flush_refusal, require_flushable
 from hypercache.resp.replies import OK, error
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, Shares
+from hypercache.routing._limits import FORWARD_RETRY_FIRST_SECONDS
 from hypercache.routing.flush import OwnSlotsFlush
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 from hypercache.routing.pending_batch import collect_replies

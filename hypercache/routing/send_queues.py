@@ -6,7 +6,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from hypercache.limits import (
+from hypercache.routing._limits import (
     FORWARD_QUEUED_COMMAND_BYTES,
     FORWARD_QUEUED_MAX_BYTES,
     FORWARD_REPEATS_MAX_COUNT,

@@ -16,7 +16,8 @@ from lupa import luajit21
 
 from hypercache.core import COMPILED
 from hypercache.errors import HyperCacheError
-from hypercache.limits import MIB, SCRIPT_MEMORY_SLACK_BYTES
+from hypercache.limits import MIB
+from hypercache.scripting._limits import SCRIPT_MEMORY_SLACK_BYTES
 from hypercache.scripting.memory import limited_state
 from hypercache.scripting.numbers import FUNCTIONS
 from hypercache.scripting.translation import translate

@@ -11,11 +11,11 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, BackendUnavailableError, DeadlineError, RequestError
 from hypercache.levels import QUORUM
-from hypercache.limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT, STORAGE_WARM_UP_COUNT
 from hypercache.net.outage_log import Outage
 from hypercache.resp.execution.local_run import MUST_WAIT
 from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
+from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT, STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.client import StorageClient, first_failure
 from hypercache.storage_tier.loading.missing import missing_keys
 from hypercache.storage_tier.records import StoredRecord, latest

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from xxhash import xxh64_intdigest
 
-from hypercache.limits import FILTER_KICKS_COUNT, FILTER_LEVELS_MAX_COUNT, FILTER_TABLE_MAX_LOG2
+from hypercache.store._limits import FILTER_KICKS_COUNT, FILTER_LEVELS_MAX_COUNT, FILTER_TABLE_MAX_LOG2
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

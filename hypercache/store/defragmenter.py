@@ -8,7 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.core import COMPILED
-from hypercache.limits import DEFRAG_CPU_MAX_PERCENT, DEFRAG_RETRY_SECONDS, DEFRAG_THRESHOLD_PERCENT, FREE_MEMORY_KEPT_BYTES
+from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
+from hypercache.store._limits import DEFRAG_RETRY_SECONDS, DEFRAG_THRESHOLD_PERCENT, FREE_MEMORY_KEPT_BYTES
 
 if COMPILED:
     from hypercache.core import _compiled

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import EXPIRY_EVENTS_AT_ONCE_COUNT, EXPIRY_EVENTS_MAX_COUNT, EXPIRY_EVENTS_MAX_SECONDS
 from hypercache.slots import slot_of
+from hypercache.store._limits import EXPIRY_EVENTS_AT_ONCE_COUNT, EXPIRY_EVENTS_MAX_COUNT, EXPIRY_EVENTS_MAX_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,8 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.limits import DELTA_VALUE_MIN_BYTES, HASH_LINGER_SECONDS
+from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.slots import slot_of
+from hypercache.store._limits import HASH_LINGER_SECONDS
 from hypercache.store.table import NEVER, new_table
 from hypercache.values import Opaque, measured, type_of
 from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash

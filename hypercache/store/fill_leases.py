@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from hypercache.limits import FILL_LEASE_TAGS_MAX_COUNT
 from hypercache.slots import slot_of
+from hypercache.store._limits import FILL_LEASE_TAGS_MAX_COUNT
 from hypercache.store.invalidated_tags import InvalidatedTags
 from hypercache.store.marked_slots import MarkedSlots
 

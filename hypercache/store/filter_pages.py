@@ -16,7 +16,7 @@ from array import array
 from typing import Final
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import (
+from hypercache.store._limits import (
     FILTER_DELTA_MAX_BUCKETS_COUNT,
     FILTER_LEVELS_MAX_COUNT,
     FILTER_PAGE_BUCKETS_COUNT,

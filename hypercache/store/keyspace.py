@@ -5,15 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import (
-    DATABASES_COUNT,
-    EVICTION_SAMPLES_COUNT,
-    EVICTION_STEPS_PER_MS_COUNT,
-    OPERATION_LOGS_MAX_BYTES,
-    STORES_MAX_COUNT,
-    TOMBSTONES_MAX_COUNT,
-)
+from hypercache.limits import DATABASES_COUNT, EVICTION_SAMPLES_COUNT, STORES_MAX_COUNT, TOMBSTONES_MAX_COUNT
 from hypercache.listeners import Listeners
+from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT, OPERATION_LOGS_MAX_BYTES
 from hypercache.store.defragmenter import Defragmenter
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
 from hypercache.store.eviction_order import RUN_MAX_COUNT, eviction_order, run_length

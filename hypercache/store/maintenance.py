@@ -8,9 +8,9 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import EXPIRY_EVENTS_LEAVING_COUNT
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
+from hypercache.store._limits import EXPIRY_EVENTS_LEAVING_COUNT
 from hypercache.store.eviction import S3FIFO_CODE, Candidate
 from hypercache.store.replica import MS_SHIFT
 

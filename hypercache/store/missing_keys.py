@@ -11,7 +11,7 @@ import re
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import WATCHED_MISSING_MAX_BYTES
+from hypercache.store._limits import WATCHED_MISSING_MAX_BYTES
 from hypercache.store.marked_slots import MarkedSlots
 
 if TYPE_CHECKING:

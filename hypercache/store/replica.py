@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 
 from hypercache.core import COMPILED
-from hypercache.limits import PATCHED_STRING_MIN_BYTES
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
+from hypercache.store._limits import PATCHED_STRING_MIN_BYTES
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
 from hypercache.store.tagging import last_invalidation
 from hypercache.values import Encoded, decoded_or_opaque, encoded, measured

@@ -13,8 +13,8 @@ from xxhash import xxh64_intdigest
 
 from hypercache.core import COMPILED
 from hypercache.core.dumps import encode_value
-from hypercache.limits import JOINT_DIGESTS_MAX_COUNT
 from hypercache.slots import flags_of, numbered, slot_of, slots_in
+from hypercache.store._limits import JOINT_DIGESTS_MAX_COUNT
 from hypercache.store.table import NEVER
 from hypercache.values.rdb import file_entry
 

@@ -18,15 +18,10 @@ from xxhash import xxh3_128_intdigest
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, RAFT
-from hypercache.limits import (
-    DELTA_VALUE_MIN_BYTES,
-    EVICTION_SAMPLES_COUNT,
-    TOMBSTONE_TTL_SECONDS,
-    TOMBSTONES_MAX_COUNT,
-    WATCH_HANDOVER_SECONDS,
-)
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, EVICTION_SAMPLES_COUNT, TOMBSTONE_TTL_SECONDS, TOMBSTONES_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import clock_correction, field_expiry, maintenance, rdb_snapshot, replica, slot_ops, tagging, versioned
+from hypercache.store._limits import WATCH_HANDOVER_SECONDS
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
 from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases

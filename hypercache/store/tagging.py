@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.limits import INVALIDATED_TAGS_MAX_COUNT
 from hypercache.slots import slot_of
+from hypercache.store._limits import INVALIDATED_TAGS_MAX_COUNT
 from hypercache.store.invalidated_tags import InvalidatedTags
 from hypercache.store.table import ORIGIN_MASK
 from hypercache.values.tags import TagCursor, Tagged, split_tags, unpack_tags

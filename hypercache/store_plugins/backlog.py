@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import CHANGED_KEYS_LAG_SECONDS, CHANGED_KEYS_STALL_SECONDS, KIB, MIB
+from hypercache.limits import KIB, MIB
+from hypercache.store_plugins._limits import CHANGED_KEYS_LAG_SECONDS, CHANGED_KEYS_STALL_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

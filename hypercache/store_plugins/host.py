@@ -9,13 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import (
-    CHANGED_KEYS_STEP_MAX_SECONDS,
-    INDEXING_BACKLOG_COUNT,
-    INDEXING_BACKLOG_SECONDS,
-    STEP_PAUSE_SECONDS,
-    STEP_SECONDS,
-)
+from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
+from hypercache.store_plugins._limits import CHANGED_KEYS_STEP_MAX_SECONDS, INDEXING_BACKLOG_COUNT, INDEXING_BACKLOG_SECONDS
 from hypercache.store_plugins.calls import PluginCalls
 from hypercache.store_plugins.feed import ChangeFeed
 from hypercache.store_plugins.metadata import MetadataView

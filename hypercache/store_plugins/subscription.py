@@ -9,17 +9,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
 from hypercache.errors import CommandError
-from hypercache.limits import (
-    CHANGED_KEY_BYTES,
+from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_MAX_BYTES
+from hypercache.slots import SLOTS
+from hypercache.store.table import NEVER, Table, new_table
+from hypercache.store_plugins._limits import (
     CHANGED_KEYS_BATCH_BYTES,
     CHANGED_KEYS_BATCH_COUNT,
-    CHANGED_KEYS_MAX_BYTES,
     CHANGED_KEYS_STEP_MAX_SECONDS,
     PLUGIN_RESCAN_FIRST_SECONDS,
     PLUGIN_RESCAN_MAX_SECONDS,
 )
-from hypercache.slots import SLOTS
-from hypercache.store.table import NEVER, Table, new_table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable

@@ -5,10 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import CHANGED_KEYS_LAG_SECONDS, FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
 from hypercache.resp.execution.local_run import NOT_YET
 from hypercache.resp.execution.pause import writes_of
 from hypercache.resp.placement import key_positions
+from hypercache.store_plugins._limits import CHANGED_KEYS_LAG_SECONDS
 from hypercache.waiters import Waiters
 
 if TYPE_CHECKING:

@@ -14,8 +14,9 @@ from hiredis import ReplyError as ReplyError
 
 from hypercache.client.servers import display_address, parse_servers
 from hypercache.errors import ConfigurationError, TransferError
-from hypercache.limits import TRANSFER_BATCH_BYTES, TRANSFER_TIMEOUT_SECONDS
+from hypercache.limits import TRANSFER_BATCH_BYTES
 from hypercache.masking import masked_repr
+from hypercache.transfer._limits import TRANSFER_TIMEOUT_SECONDS
 from hypercache.transfer.port_probe import CLIENT_PORT, explain_failure
 
 if TYPE_CHECKING:

@@ -9,14 +9,9 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import TransferError
-from hypercache.limits import (
-    RECOPY_MAX_COUNT,
-    RESTORE_PART_BYTES,
-    RESTORE_PART_TTL_SECONDS,
-    TRANSFER_BATCH_BYTES,
-    VALUE_MAX_BYTES,
-)
+from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
 from hypercache.slots import SLOTS, slot_of
+from hypercache.transfer._limits import RECOPY_MAX_COUNT, RESTORE_PART_BYTES, RESTORE_PART_TTL_SECONDS
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.documents import is_binary_document
 from hypercache.transfer.left_out import importable, report_field

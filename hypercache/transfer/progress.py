@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from hypercache.client.servers import parse_servers
 from hypercache.errors import ConfigurationError, TransferError
-from hypercache.limits import IMPORT_PROGRESS_SECONDS
+from hypercache.transfer._limits import IMPORT_PROGRESS_SECONDS
 from hypercache.transfer.connection import Connection, ReplyError
 from hypercache.transfer.progress_format import ImportProgress
 from hypercache.transfer.target_connections import member_addresses

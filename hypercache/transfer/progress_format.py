@@ -7,7 +7,7 @@ from urllib.parse import quote_plus, unquote_plus
 
 import msgspec
 
-from hypercache.limits import IMPORT_PROGRESS_TEXT_MAX_CHARACTERS
+from hypercache.transfer._limits import IMPORT_PROGRESS_TEXT_MAX_CHARACTERS
 
 # Not `IMPORTER_PREFIX`: this connection must not make an import count as running.
 _PREFIX: Final = b"hypercache-progress,"

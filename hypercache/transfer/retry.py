@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
 from hypercache.errors import TransferError
-from hypercache.limits import TRANSFER_RETRY_SECONDS
+from hypercache.transfer._limits import TRANSFER_RETRY_SECONDS
 from hypercache.transfer.connection import ConnectionLostError, ReplyError
 
 if TYPE_CHECKING:

@@ -6,8 +6,9 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import TransferError
-from hypercache.limits import DUMP_PAGE_BYTES, RECOPY_BATCH_BYTES, RECOPY_BATCH_COUNT
+from hypercache.limits import DUMP_PAGE_BYTES
 from hypercache.slots import SLOTS
+from hypercache.transfer._limits import RECOPY_BATCH_BYTES, RECOPY_BATCH_COUNT
 from hypercache.transfer.connection import ConnectionLostError, ReplyError, pack
 from hypercache.transfer.documents import is_binary_document, text_dump
 from hypercache.transfer.loader import now_ms

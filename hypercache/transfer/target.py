@@ -11,7 +11,12 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from hypercache.errors import TransferError
-from hypercache.limits import IMPORT_ABANDONED_SECONDS, IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, IMPORT_RESTARTS_MAX_COUNT
+from hypercache.transfer._limits import (
+    IMPORT_ABANDONED_SECONDS,
+    IMPORT_CONFIRM_BYTES,
+    IMPORT_CONFIRM_SECONDS,
+    IMPORT_RESTARTS_MAX_COUNT,
+)
 from hypercache.transfer.checkpoint import Checkpoint, ClusterReport, StartOverError
 from hypercache.transfer.connection import Connection, ConnectionLostError
 from hypercache.transfer.loader import Loader, databases_of

@@ -9,14 +9,14 @@ from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 
 from hypercache.errors import CommandError, RequestError
-from hypercache.limits import (
+from hypercache.resp.commands.cluster.continuity import Continuity
+from hypercache.resp.execution.import_source import IMPORT_MODE
+from hypercache.transfer._limits import (
     IMPORT_ABANDONED_SECONDS,
     IMPORT_FLUSHED_SECONDS,
     IMPORT_KILLED_SECONDS,
     IMPORT_WATCH_SECONDS,
 )
-from hypercache.resp.commands.cluster.continuity import Continuity
-from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.transfer.checkpoint import CHECKPOINT_KEY, CHECKPOINT_STORE, Checkpoint, ClusterReport
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import lz4.frame
 import zstandard
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import COMPRESSION_WINDOW_MAX_BYTES
+from hypercache.wire._limits import COMPRESSION_WINDOW_MAX_BYTES
 
 _ZSTD_LEVEL: Final = 1
 """Compresses 64 KiB of JSON to 14% in 85 µs. Level 3 is no smaller and takes 100 µs; level -5 gives 25% in 65 µs."""

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import COMPRESSION_THRESHOLD_BYTES, SIGNATURE_BYTES, TRACE_MAX_HOPS
+from hypercache.limits import COMPRESSION_THRESHOLD_BYTES, SIGNATURE_BYTES
+from hypercache.wire._limits import TRACE_MAX_HOPS
 from hypercache.wire.compression import Codec, compress, decompress
 from hypercache.wire.header import EXTENDED_VERSION, frame
 from hypercache.wire.leb128 import decode_leb128, encode_leb128

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import LEB128_MAX_BYTES
+from hypercache.wire._limits import LEB128_MAX_BYTES
 
 _UINT64_MAX = (1 << 64) - 1
 

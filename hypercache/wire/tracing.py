@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.limits import TRACE_MAX_HOPS, TRACEPARENT_MAX_BYTES
+from hypercache.wire._limits import TRACE_MAX_HOPS, TRACEPARENT_MAX_BYTES
 from hypercache.wire.extension import Trace, TraceLoopError
 
 if TYPE_CHECKING:

@@ -13,7 +13,9 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import DeferredList, ensureDeferred, gatherResults
 from twisted.web.test.requesthelper import DummyRequest
 
+from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES
 from hypercache.admin.dashboard import outliers
+from hypercache.admin.dashboard._limits import DASHBOARD_STRING_BYTES
 from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.display import display
 from hypercache.admin.dashboard.events import EventLog
@@ -21,7 +23,6 @@ from hypercache.admin.dashboard.indexes import list_indexes
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.config import load_settings
-from hypercache.limits import ADMIN_BODY_MAX_BYTES, DASHBOARD_STRING_BYTES
 from hypercache.roles.wiring.dashboard import access_policy
 from hypercache.roles.wiring.stats import traffic_counters
 from hypercache.wire import Capability

@@ -4,10 +4,10 @@ import copy
 
 import pytest
 
+from hypercache.admin._limits import HEALTH_REASON_SECONDS
 from hypercache.admin.diagnosis import diagnose
 from hypercache.admin.health import assess
 from hypercache.admin.serving_report import serving_report
-from hypercache.limits import HEALTH_REASON_SECONDS
 from hypercache.serving import REASONS, Event, Request, Serving, StoreKind
 from tests.admin.test_cluster_report import HEALTHY
 from tests.admin.test_diagnosis import member

@@ -10,9 +10,9 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED
-from hypercache.limits import BLOCKED_SLICE_SECONDS
 from hypercache.resp import built_in_commands
 from hypercache.resp.execution import blocking, remote_blocking, wait_queue, waiters
+from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.store.changed_keys import watch_key
 from tests.blocking.routes import COMMANDS, SETTLE_SECONDS, Route, served

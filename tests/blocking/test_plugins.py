@@ -8,9 +8,9 @@ import pytest
 
 from hypercache.errors import PluginError
 from hypercache.interfaces import IRESPCommand
-from hypercache.limits import BLOCKED_SLICE_SECONDS
 from hypercache.plugin_loader.validation import Admission
 from hypercache.resp.blocking import until_changed
+from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS
 from hypercache.resp.placement import added
 from hypercache.resp.replies import OK, nil
 from hypercache.resp.table import command

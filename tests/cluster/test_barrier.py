@@ -9,10 +9,10 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
+from hypercache.cluster.clients._limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.errors import LinkLostError
-from hypercache.limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.messages import Barrier, BarrierPassed
 

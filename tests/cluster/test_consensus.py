@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
+from hypercache.cluster._limits import LEAVE_DRAIN_SECONDS
 from hypercache.cluster_state.commands import CreateStore, proposal
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import ConfigurationError
-from hypercache.limits import LEAVE_DRAIN_SECONDS, RAFT_APPEND_MAX_BYTES
+from hypercache.limits import RAFT_APPEND_MAX_BYTES
 from hypercache.wire import NodeType, Status
 from hypercache.wire.messages import HashRingUpdate, NodeJoinRequest, NodeJoinResponse
 from tests.cluster.network import connect_raw

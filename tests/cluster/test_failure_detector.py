@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hypercache.cluster._limits import SUSPICION_WINDOW_COUNT
 from hypercache.cluster.nodes.failure_detector import FailureDetector, phi_of
-from hypercache.limits import SUSPICION_WINDOW_COUNT
 
 NODE = 7
 

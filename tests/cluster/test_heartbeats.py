@@ -10,8 +10,8 @@ import pytest
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
+from hypercache.cluster._limits import REST_HEARTBEATS_COUNT
 from hypercache.cluster.links.heartbeats import Heartbeats, cpu_load
-from hypercache.limits import REST_HEARTBEATS_COUNT
 from hypercache.net.reactor.idle import IdleDetector
 
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache.cluster._limits import FOUNDING_WAIT_SECONDS
 from hypercache.cluster.nodes.history import History
 from hypercache.cluster_state.commands import CreateStore
-from hypercache.limits import FOUNDING_WAIT_SECONDS
 from hypercache.wire.messages import NONCE_BYTES
 from tests.cluster.test_consensus import leader_of, settle
 

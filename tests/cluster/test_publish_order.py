@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import PUBLISH_ORDER_MAX_SECONDS
+from hypercache.cluster.clients._limits import PUBLISH_ORDER_MAX_SECONDS
 from hypercache.resp import Session
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD
 from tests.harness.simulated import SimulatedCluster

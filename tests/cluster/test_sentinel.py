@@ -8,8 +8,8 @@ import hiredis
 import pytest
 
 from hypercache.cluster.clients.pubsub import ClusterPubSub
-from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS, SENTINEL_SHARE_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp._limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS, SENTINEL_SHARE_SECONDS
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.wire.messages import Publish
 from tests.harness.simulated import SimulatedCluster

@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.internet.testing import AccumulatingProtocol
 
+from hypercache.cluster._limits import TUNNEL_WINDOW_BYTES
 from hypercache.cluster.links.tunnel import Tunnel
-from hypercache.limits import TUNNEL_WINDOW_BYTES
 from hypercache.net.addresses import RelayedAddress
 from hypercache.wire.codes import RelayKind
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES
+from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES
 from hypercache.wire.messages import StreamReset
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from hypercache.cluster.clients._limits import WAIVED_CHANGES_SECONDS, WAIVER_CHANGES_MIN_COUNT, WAIVER_END_MAX_SECONDS
 from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.waivers import WAIVER
-from hypercache.limits import WAIVED_CHANGES_SECONDS, WAIVER_CHANGES_MIN_COUNT, WAIVER_END_MAX_SECONDS
 from hypercache.resp import Session
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.wire import Capability, NodeType

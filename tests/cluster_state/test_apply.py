@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT, USER_RULES_MAX_BYTES
 from hypercache.cluster_state.apply import apply_configuration, apply_encoded
 from hypercache.cluster_state.commands import (
     AddMember,
@@ -32,12 +33,7 @@ from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, Level, MemberState, NodeKind, RingMember, decode_state, encode_state
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import (
-    MAX_NODES_COUNT,
-    REMOVED_NODES_MAX_COUNT,
-    STORES_MAX_COUNT,
-    USER_RULES_MAX_BYTES,
-)
+from hypercache.limits import MAX_NODES_COUNT, STORES_MAX_COUNT
 from hypercache.slots import Placement
 from hypercache.wire import Capability
 from tests.cluster_state.plane import CLUSTER, Plane, founded, node

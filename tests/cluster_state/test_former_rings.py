@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.cluster_state._limits import FORMER_RINGS_MAX_COUNT
 from hypercache.cluster_state.commands import (
     BeginPlan,
     Code,
@@ -20,7 +21,6 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.former_rings import next_forgetting
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import Level, MemberState, RingMember
-from hypercache.limits import FORMER_RINGS_MAX_COUNT
 from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from tests.cluster_state.plane import CLUSTER, Plane, node
 

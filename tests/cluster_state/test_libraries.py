@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from hypercache.cluster_state._limits import LIBRARIES_MAX_BYTES
 from hypercache.cluster_state.commands import ChangeLibraries, Code
 from hypercache.cluster_state.state import decode_state, encode_state
-from hypercache.limits import LIBRARIES_MAX_BYTES
 from hypercache.scripting.libraries import Library, LibraryFunction
 from tests.cluster_state.plane import Plane, founded
 

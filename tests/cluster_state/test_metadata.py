@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.cluster_state.commands import ChangeMetadata, Code, CreateStore, DropStore, EmptyStore, FlushMetadata
-from hypercache.cluster_state.state import decode_state, encode_state
-from hypercache.limits import (
+from hypercache.cluster_state._limits import (
     METADATA_ENTRIES_MAX_COUNT,
     METADATA_MAX_BYTES,
     METADATA_NAME_MAX_BYTES,
     METADATA_VALUE_MAX_BYTES,
 )
+from hypercache.cluster_state.commands import ChangeMetadata, Code, CreateStore, DropStore, EmptyStore, FlushMetadata
+from hypercache.cluster_state.state import decode_state, encode_state
 from tests.cluster_state.plane import Plane, founded
 
 

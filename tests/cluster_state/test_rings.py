@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from hypercache.cluster_state._limits import PLAN_MAX_BYTES
 from hypercache.cluster_state.apply import apply_configuration
 from hypercache.cluster_state.commands import (
     BeginPlan,
@@ -23,7 +24,7 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.plans import PlanData, decode_plan, encode_plan, target_of
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, RingMember
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import PLAN_MAX_BYTES, VNODES_COUNT, VNODES_MAX_COUNT
+from hypercache.limits import VNODES_COUNT, VNODES_MAX_COUNT
 from tests.cluster_state.plane import CLUSTER, Plane, founded, node
 
 

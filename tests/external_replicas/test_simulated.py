@@ -7,7 +7,8 @@ from itertools import count
 
 import pytest
 
-from hypercache.limits import FEED_SILENCE_SECONDS, REPLICA_TIMEOUT_SECONDS
+from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
+from hypercache.replication.outbound._limits import FEED_SILENCE_SECONDS
 from tests.external_replicas.simulated import FAR, assert_equal, following, report, reports, sharded
 from tests.harness.simulated import SimulatedCluster
 

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import pytest
 from redis.asyncio import Redis
 
-from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_SAMPLES_MIN_COUNT
+from hypercache.cluster._limits import SUSPICION_SAMPLES_MIN_COUNT
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS
 from tests.chaos.cluster import SOON_SECONDS, ChaosCluster, eventually
 from tests.frameworks.faults import is_down, kill, partition, recovered, sigstop
 from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js, needs_python

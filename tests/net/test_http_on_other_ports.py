@@ -9,7 +9,7 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.task import Clock
 
-from hypercache.limits import FOREIGN_REPORTS_SECONDS
+from hypercache.net._limits import FOREIGN_REPORTS_SECONDS
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import PortTLS
 from hypercache.wire.messages import Heartbeat

@@ -7,7 +7,8 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.logger import Logger
 
-from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS
+from hypercache.limits import REPORTS_SECONDS
+from hypercache.net._limits import REPORTS_MAX_COUNT
 from hypercache.net.log_limiter import LogLimiter
 
 

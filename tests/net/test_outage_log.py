@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import Logger, LogLevel, formatEvent
 
-from hypercache.limits import OUTAGE_CHANGED_SECONDS, OUTAGE_REPEATED_SECONDS
+from hypercache.net._limits import OUTAGE_CHANGED_SECONDS, OUTAGE_REPEATED_SECONDS
 from hypercache.net.outage_log import Outage
 
 

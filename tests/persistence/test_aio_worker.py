@@ -13,7 +13,7 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 
 from hypercache.errors import BusyError, StorageError
-from hypercache.limits import RAFT_JOURNAL_JOBS_MAX_COUNT
+from hypercache.persistence._limits import RAFT_JOURNAL_JOBS_MAX_COUNT
 from hypercache.persistence.aio_fsync import KernelSync
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.io_worker import KernelJournal, make_journal

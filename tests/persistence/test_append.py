@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.errors import DiskFullError, StorageError
-from hypercache.limits import RAFT_LOOP_WRITE_MAX_BYTES
+from hypercache.persistence._limits import RAFT_LOOP_WRITE_MAX_BYTES
 from hypercache.persistence.disk import AppendFile, DirectoryDisk
 from hypercache.persistence.torn_tail import AMBIGUOUS
 from hypercache.raft import HardState, SnapshotMeta

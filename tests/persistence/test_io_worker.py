@@ -9,7 +9,7 @@ from twisted.internet import reactor as global_reactor
 from twisted.internet.defer import Deferred
 
 from hypercache.errors import BusyError
-from hypercache.limits import RAFT_JOURNAL_JOBS_MAX_COUNT
+from hypercache.persistence._limits import RAFT_JOURNAL_JOBS_MAX_COUNT
 from hypercache.persistence.io_worker import JournalThread
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hiredis import ReplyError
 
-from hypercache.limits import NESTED_REQUESTS_MAX_COUNT
 from hypercache.plugin_loader import Plugins
+from hypercache.plugin_loader._limits import NESTED_REQUESTS_MAX_COUNT
 from hypercache.resp.table import command
 from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.plugins.async_plugin import COMMANDS, EVENTS, GATES

@@ -11,11 +11,12 @@ from twisted.internet.task import Clock
 
 from hypercache.config import PluginSettings
 from hypercache.errors import CommandError
-from hypercache.limits import OUTPUT_PIECE_BYTES, STEP_PAUSE_SECONDS, STEPS_PER_SLICE_MAX_COUNT, WORK_AT_ONCE_BYTES
+from hypercache.limits import OUTPUT_PIECE_BYTES, STEP_PAUSE_SECONDS, WORK_AT_ONCE_BYTES
 from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.resp.array_reply import ArrayBuilder
+from hypercache.resp.execution._limits import STEPS_PER_SLICE_MAX_COUNT
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.replies import OK, bulk, bulks
 from hypercache.resp.shares import Shares, decode_reply, gather_command, require_key_access, share_query

@@ -11,7 +11,8 @@ from zope.interface.verify import verifyObject
 
 from hypercache.changes.version_vectors import LaterStamp, Version
 from hypercache.interfaces import IConflictResolver, IEvictionPolicy
-from hypercache.limits import PLUGIN_SLOW_SECONDS, REPORTS_SECONDS
+from hypercache.limits import REPORTS_SECONDS
+from hypercache.plugin_loader._limits import PLUGIN_SLOW_SECONDS
 from hypercache.plugin_loader.loading import Plugins
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.resp.table import command

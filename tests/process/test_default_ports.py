@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.limits import CLUSTER_CLIENTS_PORT_STEP
+from hypercache.roles._limits import CLUSTER_CLIENTS_PORT_STEP
 from tests.conftest import free_port, wait_until
 from tests.released.nodes import Client
 

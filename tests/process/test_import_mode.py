@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import redis
 
-from hypercache.limits import IMPORT_FLUSHED_SECONDS
+from hypercache.transfer._limits import IMPORT_FLUSHED_SECONDS
 from hypercache.transfer.connection import pack
 from tests.conftest import wait_until
 from tests.harness.processes import Member, ProcessCluster

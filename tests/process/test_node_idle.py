@@ -8,7 +8,8 @@ from urllib.request import urlopen
 import pytest
 import redis
 
-from hypercache.limits import REST_AFTER_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import REST_TICK_SECONDS
+from hypercache.net._limits import REST_AFTER_SECONDS
 from tests.conftest import PATIENCE_SECONDS, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hypercache.limits import BREAKER_GRACE_SECONDS
+from hypercache.proxy._limits import BREAKER_GRACE_SECONDS
 from hypercache.proxy.circuit_breaker import CircuitBreakers
 
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import HEDGE_SAMPLES_MIN_COUNT
+from hypercache.proxy._limits import HEDGE_SAMPLES_MIN_COUNT
 from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.proxy.replica_choice import NEAREST, PRIMARY, REPLICA, HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.resp.replies import NIL2, OK, bulk

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import RAFT_SPARED_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import REST_TICK_SECONDS
 from hypercache.raft import Options
+from hypercache.raft_driver._limits import RAFT_SPARED_SECONDS
 from hypercache.wire.messages import PreVoteRequest
 from tests.raft_driver.drivers import LATENCY_SECONDS, TICK_SECONDS, Group, outcome
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.errors import OutcomeUnknownError
-from hypercache.limits import RAFT_GATHER_AGAIN_SECONDS, RAFT_GATHER_BYTES, RAFT_GATHER_SECONDS
+from hypercache.raft_stores._limits import RAFT_GATHER_AGAIN_SECONDS, RAFT_GATHER_BYTES, RAFT_GATHER_SECONDS
 from hypercache.raft_stores.gateway import UNKNOWN
 from tests.raft_stores.raft_log import RaftNode
 

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster_state.entries import split_entry
 from hypercache.cluster_state.machine import ControlMachine
-from hypercache.limits import SCATTER_GATHER_TIMEOUT_SECONDS
+from hypercache.raft_stores._limits import SCATTER_GATHER_TIMEOUT_SECONDS
 from hypercache.raft_stores.libraries import ClusterLibraries
 from hypercache.resp.replies import OK
 from hypercache.scripting.libraries import Library, LibraryFunction

@@ -9,7 +9,8 @@ from twisted.logger import globalLogPublisher
 
 from hypercache.cluster_state.entries import split_entry
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, StorageError
-from hypercache.limits import EXPIRY_TICK_SECONDS, RAFT_APPEND_MAX_BYTES, RAFT_COMMAND_MAX_BYTES
+from hypercache.limits import EXPIRY_TICK_SECONDS, RAFT_APPEND_MAX_BYTES
+from hypercache.raft_stores._limits import RAFT_COMMAND_MAX_BYTES
 from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_batch, encode_unit
 from hypercache.raft_stores.gateway import BUSY, NO_LEADER, UNKNOWN
 from hypercache.raft_stores.maintenance import RaftMaintenance

@@ -10,11 +10,12 @@ import msgspec
 import pytest
 
 from hypercache.errors import CommandError, MalformedMessageError
-from hypercache.limits import RAFT_PLUGIN_GROUP_MAX_COUNT, RAFT_RETRY_PRIORITY_SECONDS
+from hypercache.raft_stores._limits import RAFT_RETRY_PRIORITY_SECONDS
 from hypercache.raft_stores.batches import batch_entry, encode_unit
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.raft_stores.read_sets import log_mark
 from hypercache.resp import built_in_commands
+from hypercache.resp.execution._limits import RAFT_PLUGIN_GROUP_MAX_COUNT
 from hypercache.resp.execution.batch import batch_request
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import NIL2, OK, array, bulk, error, integer

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from hypercache.cluster_state.commands import CreateStore, DropStore, proposal
 from hypercache.cluster_state.entries import EntryKind, split_entry, with_blank_header, with_time_and_seed
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import RAFT_ANSWER_MAX_BYTES, RAFT_SNAPSHOT_PIECE_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.raft_stores import applier
+from hypercache.raft_stores._limits import RAFT_ANSWER_MAX_BYTES, RAFT_SNAPSHOT_PIECE_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.raft_stores.batches import batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames

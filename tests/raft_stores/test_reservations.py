@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import RAFT_RESERVATION_MAX_SECONDS, RAFT_RESERVATION_TTL_SECONDS
+from hypercache.raft_stores._limits import RAFT_RESERVATION_MAX_SECONDS, RAFT_RESERVATION_TTL_SECONDS
 from hypercache.resp.replies import OK, bulk
 from tests.raft_stores.raft_log import RaftNode
 from tests.raft_stores.test_group import Node, nodes

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.limits import SCRIPT_ATTEMPTS_MAX_COUNT
 from hypercache.raft_stores.batches import batch_entry, encode_unit
+from hypercache.resp.lua._limits import SCRIPT_ATTEMPTS_MAX_COUNT
 from hypercache.resp.replies import NIL2, OK, bulk, bulks, integer
 from tests.raft_stores.raft_log import RaftNode
 from tests.resp.exchange import NOW_MS, request

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import BLOCKED_SLICE_SECONDS
+from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS
 from hypercache.store import Store
 from hypercache.store_plugins.subscription import Subscription
 from hypercache.testing.cluster.episodes import long_script

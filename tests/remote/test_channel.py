@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hypercache.errors import LinkLostError, RemoteError
-from hypercache.limits import REMOTE_PIECE_BYTES, REMOTE_PIECES_PER_STEP_COUNT
+from hypercache.remote._limits import REMOTE_PIECE_BYTES, REMOTE_PIECES_PER_STEP_COUNT
 from hypercache.remote.channel import Channel, Responder
 from hypercache.remote.messages import Done
 from hypercache.replication.sync.rate_limit import RateLimit

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from hypercache.errors import TransferError
-from hypercache.limits import REMOTE_SILENCE_SECONDS
+from hypercache.remote._limits import REMOTE_SILENCE_SECONDS
 from hypercache.roles.link_context import LinkContext
 from hypercache.transfer.loader import check_fatal
 from tests.harness.regions import LISTEN, Region, regions

@@ -7,9 +7,9 @@ from copy import deepcopy
 import pytest
 from msgspec.structs import replace
 
-from hypercache import limits
 from hypercache.cluster_state.commands import ChangeRemote
 from hypercache.cluster_state.state import Role
+from hypercache.remote import _limits
 from hypercache.remote.messages import Incarnation
 from hypercache.remote.source.copied_store import CopiedStore
 from tests.harness.regions import LISTEN, Region, regions
@@ -42,7 +42,7 @@ def copy_directory(cluster):
 
 @pytest.fixture
 def short_checkpoints(monkeypatch):
-    monkeypatch.setattr(limits, "REMOTE_RECORD_SECONDS", 1.0)
+    monkeypatch.setattr(_limits, "REMOTE_RECORD_SECONDS", 1.0)
 
 
 @pytest.mark.slow

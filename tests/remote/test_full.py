@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypercache import limits
+from hypercache.remote import _limits
 from tests.remote.pairs import ask, catch_up, pair, status
 
 VALUE = b"x" * 20_000
@@ -34,7 +34,7 @@ def test_standby_with_room_for_the_source_but_not_for_both_key_sets_catches_up()
 
 
 def test_backlog_for_a_full_standby_is_not_sent_again_and_again(monkeypatch) -> None:
-    monkeypatch.setattr(limits, "REMOTE_FULL_BYTES_PER_SECOND", len(VALUE))
+    monkeypatch.setattr(_limits, "REMOTE_FULL_BYTES_PER_SECOND", len(VALUE))
     source, standby = pair()
     limit_memory(standby, 1000)
     fill(source, "key", 10)

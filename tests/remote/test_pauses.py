@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from hypercache import limits
+from hypercache.remote import _limits
 from hypercache.remote.source.copied_store import CopiedStore
 from hypercache.remote.source.sender import Sender
 from tests.harness.regions import regions
@@ -43,7 +43,7 @@ def test_the_pause_after_a_step_grows_with_its_duration_although_clients_write(s
         source.run(0.005)
     catch_up(source)
     assert len(times) > 5
-    assert min(later - earlier for earlier, later in pairwise(times)) >= limits.REMOTE_STEP_PAUSE_FACTOR * STEP_SECONDS
+    assert min(later - earlier for earlier, later in pairwise(times)) >= _limits.REMOTE_STEP_PAUSE_FACTOR * STEP_SECONDS
 
 
 def test_findings_that_arrive_together_are_applied_one_by_one(source_and_standby, monkeypatch) -> None:
@@ -64,5 +64,5 @@ def test_findings_that_arrive_together_are_applied_one_by_one(source_and_standby
     standby.resume(standby.first)
     catch_up(source)
     assert len(times) > 50
-    assert min(later - earlier for earlier, later in pairwise(times)) > limits.REMOTE_STEP_PAUSE_MIN_SECONDS / 2
+    assert min(later - earlier for earlier, later in pairwise(times)) > _limits.REMOTE_STEP_PAUSE_MIN_SECONDS / 2
     assert standby.counts() == [2000]

@@ -9,7 +9,8 @@ from twisted.internet.task import Clock
 from twisted.logger import Logger
 
 from hypercache.changes.version_vectors import Version
-from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS
+from hypercache.limits import REPORTS_SECONDS
+from hypercache.net._limits import REPORTS_MAX_COUNT
 from hypercache.replication import resolvers as arbiters
 from hypercache.replication.resolvers import ConflictResolvers
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from hypercache.limits import LAST_COPY_ABSENT_SECONDS
+from hypercache.roles.process._limits import LAST_COPY_ABSENT_SECONDS
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster

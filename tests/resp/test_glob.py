@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hypercache.errors import CommandError
-from hypercache.limits import GLOB_PATTERN_MAX_BYTES
+from hypercache.resp._limits import GLOB_PATTERN_MAX_BYTES
 from hypercache.resp.glob import Glob
 
 

@@ -9,14 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import (
-    ARGUMENT_MIN_BYTES,
-    INLINE_MAX_BYTES,
-    UNAUTHENTICATED_ARGUMENTS_MAX_COUNT,
-    UNAUTHENTICATED_BULK_MAX_BYTES,
-    VALUE_MAX_BYTES,
-)
+from hypercache.limits import ARGUMENT_MIN_BYTES, VALUE_MAX_BYTES
 from hypercache.resp import RequestParser
+from hypercache.resp._limits import INLINE_MAX_BYTES, UNAUTHENTICATED_ARGUMENTS_MAX_COUNT, UNAUTHENTICATED_BULK_MAX_BYTES
 from hypercache.resp.parser import split_quoted
 from tests.resp.exchange import request
 

@@ -9,7 +9,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import HEAP_TRIM_WINDOW_SECONDS, MAINTENANCE_STEP_SECONDS, MEMORY_CHECK_SECONDS
+from hypercache.roles._limits import MAINTENANCE_STEP_SECONDS
+from hypercache.roles.process._limits import HEAP_TRIM_WINDOW_SECONDS, MEMORY_CHECK_SECONDS
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 from tests.store.stores import make_keyspace, store_of
 

@@ -16,18 +16,18 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.config import load_settings, read_settings
 from hypercache.errors import BusyError, DeadlineError, LinkLostError
-from hypercache.limits import (
-    WORKER_ACCEPT_RETRY_SECONDS,
-    WORKER_HUNG_SECONDS,
-    WORKER_INVALIDATIONS_MAX_BYTES,
-    WORKER_REQUEST_SECONDS,
-)
 from hypercache.net.metrics import MessageMetrics
 from hypercache.plugin_loader import load_plugins
 from hypercache.resp.commands.server.summed_info import has_sums, summed_info
 from hypercache.roles.settings.reload import reloaded
 from hypercache.roles.settings.validation import validation_errors
 from hypercache.roles.workers import channel as channel_module
+from hypercache.roles.workers._limits import (
+    WORKER_ACCEPT_RETRY_SECONDS,
+    WORKER_HUNG_SECONDS,
+    WORKER_INVALIDATIONS_MAX_BYTES,
+    WORKER_REQUEST_SECONDS,
+)
 from hypercache.roles.workers.assignment import Assignment, as_text, from_text, worker_settings
 from hypercache.roles.workers.channel import Channel
 from hypercache.roles.workers.connections import Dispatcher, worker_of

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
+from hypercache.resp.execution._limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.replies import bulks

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import BLOCKED_PRIORITY_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.execution._limits import BLOCKED_PRIORITY_SECONDS
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
 from tests.raft_stores.raft_log import RaftNode

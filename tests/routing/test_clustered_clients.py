@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import EMPTYING_SLICE_COUNT
 from hypercache.resp.replies import OK, QUEUED, array, bulk, integer, nil
 from hypercache.resp.reply_scanner import elements
+from hypercache.routing._limits import EMPTYING_SLICE_COUNT
 from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import request
 from tests.routing.routes import RouterNet

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import REPLIES_PER_READ_MAX_BYTES
 from hypercache.raft_stores.stores import dropped_log
+from hypercache.resp.execution._limits import REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.replies import OK, bulk, error, integer
 from hypercache.slots import slot_of
 from tests.resp.exchange import request

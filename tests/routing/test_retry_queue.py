@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
 from hypercache.ring import View
+from hypercache.routing._limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
 from hypercache.routing.retry_queue import RetryQueue
 from tests.resp.exchange import request
 from tests.routing.routes import RouterNet

@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS, REDIRECT_DELAY_SECONDS
+from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.keys import keyspace
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.resp.reply_scanner import elements
+from hypercache.routing._limits import REDIRECT_DELAY_SECONDS
 from hypercache.slots import slot_of
 from tests.net.tracing.recording import RecordingTracer
 from tests.resp.exchange import request

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import BUSY_NOTICE_SECONDS
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.execution.failover import NO_PRIMARY
+from hypercache.resp.lua._limits import BUSY_NOTICE_SECONDS
 from hypercache.resp.replies import OK, array, bulk, bulks, integer
 from hypercache.slots import slot_of
 from tests.proxy.proxies import Proxy

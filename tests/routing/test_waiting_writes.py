@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS, FORWARD_WAITS_MAX_COUNT
+from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.replies import OK, bulk, integer
+from hypercache.routing._limits import FORWARD_WAITS_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from tests.resp.exchange import request

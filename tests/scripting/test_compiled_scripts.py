@@ -7,7 +7,7 @@ import hashlib
 import pytest
 
 from hypercache.core import COMPILED
-from hypercache.limits import SCRIPTS_EVALUATED_MAX_COUNT
+from hypercache.resp.lua._limits import SCRIPTS_EVALUATED_MAX_COUNT
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from tests.resp.cluster_state import AgreedLibraries
 from tests.resp.exchange import EngineClient, request

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import deferLater
 
 from hypercache.core import COMPILED
-from hypercache.limits import SCRIPT_SENDS_BURST_COUNT
+from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT
 from hypercache.serving import Event
 from tests.harness.simulated import SimulatedCluster
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import FILTER_LEVELS_MAX_COUNT, FILTER_TABLE_MAX_LOG2
 from hypercache.store import cuckoo
+from hypercache.store._limits import FILTER_LEVELS_MAX_COUNT, FILTER_TABLE_MAX_LOG2
 from hypercache.store.cuckoo import CuckooFilter, CuckooTable, hash_of, log2_for
 
 # Few distinct fingerprints and buckets, so that they collide all the time.

@@ -12,7 +12,8 @@ import psutil
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import DEFRAG_CPU_MAX_PERCENT, DEFRAG_RETRY_SECONDS
+from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
+from hypercache.store._limits import DEFRAG_RETRY_SECONDS
 from hypercache.store.defragmenter import slab_usage
 from tests.store.stores import NOW, make_keyspace, never, store_of
 

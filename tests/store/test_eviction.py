@@ -9,9 +9,9 @@ import random
 import pytest
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import EVICTION_STEPS_PER_MS_COUNT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Candidate, Store, policy_named
+from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT
 from hypercache.store.maintenance import sample_keys
 from tests.store.stores import NOW, POLICIES, after, make, make_keyspace, never, stamp_of, store_of
 

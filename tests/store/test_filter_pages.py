@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import FILTER_DELTA_MAX_BUCKETS_COUNT, FILTER_PAGE_BUCKETS_COUNT
+from hypercache.store._limits import FILTER_DELTA_MAX_BUCKETS_COUNT, FILTER_PAGE_BUCKETS_COUNT
 from hypercache.store.cuckoo import CuckooFilter
 from hypercache.store.filter_pages import DELTA, FIRST, LAST, WHOLE, Cursor, ReceivedFilter, encode_delta, take_touched
 

@@ -11,9 +11,9 @@ from hypercache.limits import (
     OPERATION_LOG_KEY_MAX_COUNT,
     OPERATION_LOG_MAX_BYTES,
     OPERATION_LOG_STEP_BYTES,
-    OPERATION_LOGS_MAX_BYTES,
 )
 from hypercache.store import Store
+from hypercache.store._limits import OPERATION_LOGS_MAX_BYTES
 from hypercache.store.operation_log import OperationLog
 from tests.resp.exchange import EngineClient
 from tests.store.stores import make_keyspace, never, store_of

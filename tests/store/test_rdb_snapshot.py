@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
-from hypercache.limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
+from hypercache.resp._limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
 from hypercache.resp.snapshots import Pages, Snapshots
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.rdb_file import parse_entries

@@ -12,13 +12,13 @@ from hypercache.changes.record_batches import apply_records, encode_batch_in_pyt
 from hypercache.changes.version_vectors import Version
 from hypercache.core import COMPILED
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import INVALIDATED_TAGS_MAX_COUNT
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
+from hypercache.store._limits import INVALIDATED_TAGS_MAX_COUNT
 from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.hashes import Hash

@@ -9,12 +9,13 @@ import hiredis
 import pytest
 
 from hypercache.errors import CommandError
-from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_BATCH_COUNT, INDEXING_BACKLOG_COUNT
+from hypercache.limits import CHANGED_KEY_BYTES
 from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import STAMP_STEP, built_in_policies
 from hypercache.store.changed_keys import new_changed_keys
 from hypercache.store_plugins import feed, subscription
+from hypercache.store_plugins._limits import CHANGED_KEYS_BATCH_COUNT, INDEXING_BACKLOG_COUNT
 from tests.resp import sequences
 from tests.store_plugins.mirror import Mirror, MirrorFactory, PluginNode
 

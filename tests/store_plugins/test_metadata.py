@@ -11,10 +11,11 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from hypercache.cluster.control.recovery import open_survivor
+from hypercache.cluster_state._limits import METADATA_VALUE_MAX_BYTES
 from hypercache.errors import CommandError
 from hypercache.interfaces import IClusterMetadata, IMetadataObserver, IStorePluginFactory
-from hypercache.limits import METADATA_REPORT_SECONDS, METADATA_VALUE_MAX_BYTES
 from hypercache.plugin_loader import Plugins
+from hypercache.raft_stores._limits import METADATA_REPORT_SECONDS
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.store_plugins import state_of
 from hypercache.testing.cluster.connection import Connection

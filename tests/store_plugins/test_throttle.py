@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 from twisted.internet.testing import StringTransport
 
-from hypercache.limits import CHANGED_KEYS_LAG_SECONDS, CHANGED_KEYS_STALL_SECONDS, FORWARD_TIMEOUT_SECONDS, FORWARDS_MAX_COUNT
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARDS_MAX_COUNT
 from hypercache.net.peers import protocol
 from hypercache.plugin_loader import Plugins
 from hypercache.resp.replies import bulks
 from hypercache.roles import assembly
 from hypercache.routing import forwarding, send_queues
 from hypercache.store.changed_keys import new_changed_keys
+from hypercache.store_plugins._limits import CHANGED_KEYS_LAG_SECONDS, CHANGED_KEYS_STALL_SECONDS
 from hypercache.store_plugins.host import StorePlugins
 from hypercache.testing.sim.clock import WorkClock
 from tests.harness.simulated import SimulatedCluster

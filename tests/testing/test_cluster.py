@@ -9,7 +9,7 @@ import json
 
 import pytest
 
-from hypercache.limits import BLOCKED_SLICE_SECONDS
+from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, ClusterFaults

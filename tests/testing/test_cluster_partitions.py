@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from hypercache.limits import STALL_CONFIRM_SECONDS, TUNNEL_WINDOW_BYTES
+from hypercache.cluster._limits import STALL_CONFIRM_SECONDS, TUNNEL_WINDOW_BYTES
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 

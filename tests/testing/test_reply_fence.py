@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred
 
-from hypercache.limits import REPLY_ACKS_SECONDS
+from hypercache.cluster._limits import REPLY_ACKS_SECONDS
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.resp import CommandTable, Session, built_in_commands
 from hypercache.resp.replies import OK

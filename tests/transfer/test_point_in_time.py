@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from hypercache.limits import BACKUPS_MAX_COUNT
+from hypercache.resp._limits import BACKUPS_MAX_COUNT
 from hypercache.transfer.backups import snapshot
 from hypercache.transfer.backups.backup import backup
 from hypercache.transfer.connection import Connection, Server, pack

@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.defer import fail, succeed
 
 from hypercache.errors import CommandError
-from hypercache.limits import IMPORT_ABANDONED_SECONDS, IMPORT_FLUSHED_SECONDS, IMPORT_KILLED_SECONDS
 from hypercache.resp.commands.cluster.continuity import Continuity
+from hypercache.transfer._limits import IMPORT_ABANDONED_SECONDS, IMPORT_FLUSHED_SECONDS, IMPORT_KILLED_SECONDS
 from hypercache.transfer.checkpoint import CHECKPOINT_STORE, Checkpoint, ClusterReport, Position
 from hypercache.transfer.watchdog import ImportWatchdog
 

@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from hypercache.admin.dashboard._limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
 from hypercache.errors import CommandError, HyperCacheError
-from hypercache.limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
 from hypercache.resp import Session
 from hypercache.resp.acl.rules import hashed
 

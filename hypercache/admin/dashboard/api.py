@@ -12,6 +12,14 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
+from hypercache.admin._limits import TRAFFIC_INTERVALS_COUNT
+from hypercache.admin.dashboard._limits import (
+    DASHBOARD_COMMAND_SECONDS,
+    DASHBOARD_PAGE_COUNT,
+    DASHBOARD_REQUESTS_MAX_COUNT,
+    DASHBOARD_SCAN_COUNT,
+    DASHBOARD_SCANS_MAX_COUNT,
+)
 from hypercache.admin.dashboard.access import AccessPolicy, ApiError, Logins
 from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.display import key_fields
@@ -20,15 +28,7 @@ from hypercache.admin.dashboard.indexes import list_indexes
 from hypercache.admin.responses import json_body
 from hypercache.admin.traffic import Traffic, summarize
 from hypercache.errors import CommandError, InspectionError
-from hypercache.limits import (
-    DASHBOARD_COMMAND_SECONDS,
-    DASHBOARD_PAGE_COUNT,
-    DASHBOARD_REQUESTS_MAX_COUNT,
-    DASHBOARD_SCAN_COUNT,
-    DASHBOARD_SCANS_MAX_COUNT,
-    TRAFFIC_INTERVAL_SECONDS,
-    TRAFFIC_INTERVALS_COUNT,
-)
+from hypercache.limits import TRAFFIC_INTERVAL_SECONDS
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:

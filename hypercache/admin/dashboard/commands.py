@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 from twisted.internet.task import deferLater
 
+from hypercache.admin.dashboard._limits import DASHBOARD_COMMAND_SECONDS
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.errors import CommandError
-from hypercache.limits import DASHBOARD_COMMAND_SECONDS, DATABASES_COUNT
+from hypercache.limits import DATABASES_COUNT
 from hypercache.resp import RequestParser, Session
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import bulks

@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import urlsafe_b64encode
 from typing import Final
 
-from hypercache.limits import DASHBOARD_KEY_MAX_BYTES, DASHBOARD_TEXT_MAX_BYTES
+from hypercache.admin.dashboard._limits import DASHBOARD_KEY_MAX_BYTES, DASHBOARD_TEXT_MAX_BYTES
 
 # Control characters are invisible, and the bidirectional ones reorder the text around them.
 _ESCAPES: Final = {code: f"\\x{code:02x}" for code in (*range(9), *range(11, 32), 127)} | {

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+from hypercache.admin.dashboard._limits import EVENTS_MAX_COUNT
 from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import proxies_by_worker
-from hypercache.limits import EVENTS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

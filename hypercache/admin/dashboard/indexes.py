@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import ensureDeferred, gatherResults
 
+from hypercache.admin.dashboard._limits import DASHBOARD_ROWS_MAX_COUNT
 from hypercache.admin.dashboard.display import display
 from hypercache.errors import CommandError
-from hypercache.limits import DASHBOARD_ROWS_MAX_COUNT, MIB
+from hypercache.limits import MIB
 
 if TYPE_CHECKING:
     from hypercache.admin.dashboard.commands import UserCommands

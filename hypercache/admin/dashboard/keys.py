@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin.dashboard._limits import DASHBOARD_PAGE_BYTES, DASHBOARD_PAGE_COUNT, DASHBOARD_STRING_BYTES
 from hypercache.admin.dashboard.display import display
 from hypercache.errors import CommandError
-from hypercache.limits import DASHBOARD_PAGE_BYTES, DASHBOARD_PAGE_COUNT, DASHBOARD_STRING_BYTES
 
 if TYPE_CHECKING:
     from hypercache.admin.dashboard.commands import Request, UserCommands

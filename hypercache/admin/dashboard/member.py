@@ -5,8 +5,8 @@ from __future__ import annotations
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin.dashboard._limits import DASHBOARD_ROWS_MAX_COUNT
 from hypercache.admin.dashboard.display import display
-from hypercache.limits import DASHBOARD_ROWS_MAX_COUNT
 from hypercache.resp.commands.server.client import describe
 
 if TYPE_CHECKING:

@@ -10,9 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.task import deferLater
 
-from hypercache.admin.dashboard.display import key_fields
-from hypercache.errors import CommandError
-from hypercache.limits import (
+from hypercache.admin.dashboard._limits import (
     BIG_KEYS_SECONDS,
     BIG_KEYS_STEP_SECONDS,
     DASHBOARD_TOP_COUNT,
@@ -20,6 +18,8 @@ from hypercache.limits import (
     HOT_KEYS_BURST_SECONDS,
     HOT_KEYS_BURSTS_COUNT,
 )
+from hypercache.admin.dashboard.display import key_fields
+from hypercache.errors import CommandError
 from hypercache.resp.placement import key_positions
 from hypercache.slots import SLOTS, slot_of
 from hypercache.values import type_name_of

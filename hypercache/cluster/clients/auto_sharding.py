@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.logger import Logger
 
+from hypercache.cluster.clients._limits import SHARDING_REQUEST_SECONDS, SHARDING_RETRY_SECONDS
 from hypercache.cluster_state.sharding import is_held_by_all, is_numbered, may_record_use, sharding_of, should_be_unsharded
 from hypercache.cluster_state.state import Use
-from hypercache.limits import SHARDING_REQUEST_SECONDS, SHARDING_RETRY_SECONDS, SHARDING_SWITCH_SECONDS
+from hypercache.limits import SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.named_stores import SWITCH_PENDING
 from hypercache.resp.execution.atomicity import SEVERAL_SLOTS, atomic_slot, other_databases, spans_slots, unit_of
 from hypercache.resp.metadata.traits import RUNS_TRANSACTION

@@ -16,8 +16,9 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from hypercache.cluster.clients._limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS
 from hypercache.core.handlers import ImmediateFastPath
-from hypercache.limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS, SUSPICION_PAUSE_SECONDS
+from hypercache.limits import SUSPICION_PAUSE_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.wire import Capability, NodeType

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
+from hypercache.cluster.clients._limits import SENTINEL_REFERRAL_WAIT_SECONDS
 from hypercache.cluster_state.commands import SetAnchor, decode_outcome, proposal
 from hypercache.cluster_state.sharding import anchor_slot, is_async, sharding_of
-from hypercache.limits import SENTINEL_REFERRAL_WAIT_SECONDS, SHARDING_SWITCH_SECONDS
+from hypercache.limits import SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.gateway import UNKNOWN, refusal_line
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.resp.commands.cluster.referral import referral

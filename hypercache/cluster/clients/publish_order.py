@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.limits import PUBLISH_ORDER_MAX_SECONDS
+from hypercache.cluster.clients._limits import PUBLISH_ORDER_MAX_SECONDS
 from hypercache.wire import Capability
 from hypercache.wire.messages import Barrier
 

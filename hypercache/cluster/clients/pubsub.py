@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.cluster._limits import SMALL_MESSAGE_BYTES
+from hypercache.cluster.clients._limits import WAIVED_CHANGES_MAX_COUNT, WAIVED_CHANGES_SECONDS
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.cluster.clients.publish_order import PublishOrder
 from hypercache.cluster.clients.waivers import WAIVER, GrantedWaivers, HeldWaivers, Step
-from hypercache.limits import SMALL_MESSAGE_BYTES, WAIVED_CHANGES_MAX_COUNT, WAIVED_CHANGES_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob, GlobSet, new_glob_set
 from hypercache.resp.pubsub.channels import (

@@ -20,7 +20,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import WAIVER_CHANGES_MAX_COUNT, WAIVER_CHANGES_MIN_COUNT, WAIVER_END_MAX_SECONDS
+from hypercache.cluster.clients._limits import WAIVER_CHANGES_MAX_COUNT, WAIVER_CHANGES_MIN_COUNT, WAIVER_END_MAX_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 
+from hypercache.cluster._limits import STARTS_KNOWN_SECONDS
 from hypercache.errors import NotLeaderError
-from hypercache.limits import STARTS_KNOWN_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -12,6 +12,7 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
 from hypercache.cluster.control.boot_barrier import BootBarrier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.departure import Departure
@@ -34,7 +35,7 @@ from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
-from hypercache.limits import JOIN_TIMEOUT_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
+from hypercache.limits import JOIN_TIMEOUT_SECONDS, STEP_DOWN_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from hypercache.cluster._limits import DEPARTURE_RETRY_SECONDS
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import HyperCacheError
-from hypercache.limits import DEPARTURE_RETRY_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

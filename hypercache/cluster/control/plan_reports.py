@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hypercache.cluster._limits import PLAN_REPORT_SECONDS
 from hypercache.cluster_state.former_rings import is_report_due
 from hypercache.cluster_state.plans import reported_view, target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
-from hypercache.limits import PLAN_REPORT_SECONDS
 from hypercache.wire.messages import PlanReport
 
 if TYPE_CHECKING:

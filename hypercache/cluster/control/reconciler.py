@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import INDEXING_WAIT_MAX_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.plan_reports import PlanReports
 from hypercache.cluster.nodes.failure_detector import FailureDetector
@@ -46,13 +47,7 @@ from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
 from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
-from hypercache.limits import (
-    HEARTBEAT_INTERVAL_SECONDS,
-    INDEXING_WAIT_MAX_SECONDS,
-    LEAVE_DRAIN_SECONDS,
-    SUSPICION_PAUSE_SECONDS,
-    SUSPICION_REPORT_SECONDS,
-)
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
 from hypercache.releases import FIRST_COMMITTED_LEVEL

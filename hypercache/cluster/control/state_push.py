@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import SMALL_MESSAGE_BYTES
 from hypercache.cluster_state.state import ControlState, encode_state
-from hypercache.limits import SMALL_MESSAGE_BYTES
 from hypercache.wire import Capability
 from hypercache.wire.messages import ClusterState
 

@@ -18,16 +18,10 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import REPLY_ACKS_SECONDS, STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS
 from hypercache.errors import HyperCacheError
 from hypercache.levels import ASYNC
-from hypercache.limits import (
-    BUSY_TIMEOUT_SECONDS,
-    REPLY_ACKS_SECONDS,
-    REPLY_DELAY_MS,
-    STALL_CONFIRM_RETRY_SECONDS,
-    STALL_CONFIRM_SECONDS,
-    STALL_SECONDS,
-)
+from hypercache.limits import BUSY_TIMEOUT_SECONDS, REPLY_DELAY_MS, STALL_SECONDS
 from hypercache.serving import Event
 from hypercache.serving.reasons import CUT_OFF
 

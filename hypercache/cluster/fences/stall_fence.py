@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS
 from hypercache.errors import HyperCacheError
-from hypercache.limits import STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS, STALL_SECONDS
+from hypercache.limits import STALL_SECONDS
 from hypercache.serving import Event
 from hypercache.serving.reasons import VIEW_UNCONFIRMED
 

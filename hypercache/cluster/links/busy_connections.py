@@ -20,16 +20,10 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from hypercache.cluster._limits import BUSY_KEEPALIVE_SECONDS
 from hypercache.cluster.nodes.members import announcement_of
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import (
-    BUSY_INTERVAL_SECONDS,
-    BUSY_KEEPALIVE_SECONDS,
-    BUSY_RECENT_SECONDS,
-    EXPIRY_TICK_SECONDS,
-    REST_TICK_SECONDS,
-    STALL_SECONDS,
-)
+from hypercache.limits import BUSY_INTERVAL_SECONDS, BUSY_RECENT_SECONDS, EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, STALL_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.busy_sender import busy_sender
 from hypercache.net.reactor.direct_send import socket_under

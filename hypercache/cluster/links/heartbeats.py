@@ -7,8 +7,9 @@ from weakref import WeakKeyDictionary
 
 import psutil
 
+from hypercache.cluster._limits import REST_HEARTBEATS_COUNT
 from hypercache.errors import RequestError
-from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, REST_HEARTBEATS_COUNT
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.wire.messages import Heartbeat

@@ -10,8 +10,9 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fai
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import RECONNECT_QUEUE_MAX_BYTES
 from hypercache.errors import BusyError, MessageTooLargeError, NotConnectedError
-from hypercache.limits import RECONNECT_QUEUE_MAX_BYTES, REQUESTS_MAX_COUNT
+from hypercache.limits import REQUESTS_MAX_COUNT
 from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.waiters import Waiters

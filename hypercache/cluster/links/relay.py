@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import RELAY_AFTER_HEARTBEATS_COUNT, RELAY_AFTER_SECONDS, RELAY_PIECE_BYTES, RELAY_PROBES_COUNT
 from hypercache.cluster.links.tunnel import Tunnel
 from hypercache.errors import HyperCacheError
-from hypercache.limits import RELAY_AFTER_HEARTBEATS_COUNT, RELAY_AFTER_SECONDS, RELAY_PIECE_BYTES, RELAY_PROBES_COUNT
 from hypercache.net.addresses import RelayedAddress
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.wire import Capability, NodeType

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.python.failure import Failure
 
-from hypercache.limits import TUNNEL_WINDOW_BYTES
+from hypercache.cluster._limits import TUNNEL_WINDOW_BYTES
 from hypercache.wire.codes import RelayKind
 
 if TYPE_CHECKING:

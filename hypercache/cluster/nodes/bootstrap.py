@@ -18,9 +18,10 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, ensur
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import BOOTSTRAP_ROUND_SECONDS, SEED_REFRESH_SECONDS
 from hypercache.cluster.nodes.history import History
 from hypercache.errors import ConfigurationError
-from hypercache.limits import BOOTSTRAP_ROUND_SECONDS, JOIN_TIMEOUT_SECONDS, SEED_REFRESH_SECONDS
+from hypercache.limits import JOIN_TIMEOUT_SECONDS
 from hypercache.persistence.founders import Founders
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import INCUMBENT_SILENCE_SECONDS
+from hypercache.cluster._limits import INCUMBENT_SILENCE_SECONDS
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import Heartbeat, Hello, HelloReply, NodeJoinResponse
 

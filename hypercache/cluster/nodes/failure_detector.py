@@ -13,14 +13,13 @@ from collections.abc import Iterable
 from statistics import NormalDist
 from typing import Final
 
-from hypercache.limits import (
-    HEARTBEAT_INTERVAL_SECONDS,
+from hypercache.cluster._limits import (
     SUSPICION_DEVIATION_MIN_SECONDS,
-    SUSPICION_PAUSE_SECONDS,
     SUSPICION_PHI,
     SUSPICION_SAMPLES_MIN_COUNT,
     SUSPICION_WINDOW_COUNT,
 )
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
 
 _ROOT_2: Final = math.sqrt(2.0)
 _LN_10: Final = math.log(10.0)

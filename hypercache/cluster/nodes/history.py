@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from hypercache.limits import FOUNDING_WAIT_SECONDS
+from hypercache.cluster._limits import FOUNDING_WAIT_SECONDS
 from hypercache.wire.messages import NONCE_BYTES
 
 if TYPE_CHECKING:

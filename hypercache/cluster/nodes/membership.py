@@ -14,6 +14,7 @@ import xxhash
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
+from hypercache.cluster._limits import INCUMBENT_SILENCE_SECONDS
 from hypercache.cluster.links.connector import Connector, build_join_request
 from hypercache.cluster.nodes.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
 from hypercache.cluster.nodes.history import History
@@ -21,7 +22,7 @@ from hypercache.cluster.nodes.members import Member, MembershipAuthority, NodeFa
 from hypercache.cluster_state.feature_level import Announcement, level_refusal
 from hypercache.cluster_state.state import ControlState, format_node
 from hypercache.errors import ConfigurationError
-from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, INCUMBENT_SILENCE_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
+from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
 from hypercache.net.peers.handshake import supports_our_version

@@ -20,7 +20,7 @@ import msgspec
 from hypercache.cluster_state.worker_ids import worker_number
 from hypercache.config.saved_text import decoded
 from hypercache.errors import ConfigurationError
-from hypercache.limits import CREDENTIALS_MAX_COUNT
+from hypercache.net._limits import CREDENTIALS_MAX_COUNT
 from hypercache.wire.signing import KEY_BYTES
 
 ANY_NODE: Final = 0

@@ -18,7 +18,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import AUTHORITY_LIFE_DAYS, CERTIFICATE_BACKDATE_SECONDS, CERTIFICATE_LIFE_DAYS
+from hypercache.limits import AUTHORITY_LIFE_DAYS, CERTIFICATE_LIFE_DAYS
+from hypercache.net._limits import CERTIFICATE_BACKDATE_SECONDS
 from hypercache.net.auth.certificates import node_uri
 
 if TYPE_CHECKING:

@@ -14,7 +14,8 @@ from twisted.logger import Logger
 
 from hypercache.config.saved_text import did_you_mean_file, in_utf8
 from hypercache.errors import ConfigurationError
-from hypercache.limits import CREDENTIALS_CHECK_SECONDS, CREDENTIALS_FILE_MAX_BYTES, MIB
+from hypercache.limits import CREDENTIALS_CHECK_SECONDS, MIB
+from hypercache.net._limits import CREDENTIALS_FILE_MAX_BYTES
 from hypercache.net.auth.credentials import Keyring, NodeCredential, key_line, parse_keys
 
 _log = Logger()

@@ -9,7 +9,8 @@ from zope.interface import implementer
 
 from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IFrameLayerFactory
-from hypercache.limits import COMPRESSION_RATIO_MAX, COMPRESSION_THRESHOLD_BYTES, INFLATED_BATCH_BYTES
+from hypercache.limits import COMPRESSION_RATIO_MAX, COMPRESSION_THRESHOLD_BYTES
+from hypercache.net._limits import INFLATED_BATCH_BYTES
 from hypercache.net.layers.stack import FrameLayer
 from hypercache.wire.codes import Capability
 from hypercache.wire.compression import Codec, Deflater, Inflater

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.errors import HandlerError, InternalError, RefusedError
-from hypercache.limits import HANDLER_ERROR_MAX_BYTES
+from hypercache.net.peers._limits import HANDLER_ERROR_MAX_BYTES
 from hypercache.net.peers.protocol_errors import FrameError
 from hypercache.wire import ErrorCode
 

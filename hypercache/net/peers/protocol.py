@@ -17,18 +17,11 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.errors import LinkLostError
-from hypercache.limits import (
-    BUSY_RECENT_SECONDS,
-    LINK_LINGER_SECONDS,
-    PENDING_ANSWERS_MAX_COUNT,
-    RENEWAL_SECONDS,
-    REQUESTS_MAX_COUNT,
-    SIGNATURE_BYTES,
-    TRANSFER_MIN_BYTES,
-)
+from hypercache.limits import BUSY_RECENT_SECONDS, PENDING_ANSWERS_MAX_COUNT, REQUESTS_MAX_COUNT, SIGNATURE_BYTES
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import RelayedAddress
 from hypercache.net.layers.pipeline import LayerPipeline
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES
 from hypercache.net.peers.dispatcher import Dispatcher
 from hypercache.net.peers.fast_path import FastPath, fast_path_for
 from hypercache.net.peers.handshake import Negotiation

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from hypercache.limits import FRAME_TIMEOUT_SECONDS_PER_MIB, MIB, RECEIVE_BUDGET_BYTES
+from hypercache.limits import MIB, RECEIVE_BUDGET_BYTES
+from hypercache.net._limits import FRAME_TIMEOUT_SECONDS_PER_MIB
 
 
 class ReceiveBudget:

@@ -10,12 +10,8 @@ from twisted.logger import Logger
 
 from hypercache.backoff import Backoff
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
-from hypercache.limits import (
-    REQUEST_ATTEMPTS_COUNT,
-    REQUEST_RETRY_FIRST_SECONDS,
-    REQUEST_RETRY_MAX_SECONDS,
-    REQUEST_TIMEOUT_SECONDS,
-)
+from hypercache.limits import REQUEST_ATTEMPTS_COUNT, REQUEST_TIMEOUT_SECONDS
+from hypercache.net.peers._limits import REQUEST_RETRY_FIRST_SECONDS, REQUEST_RETRY_MAX_SECONDS
 from hypercache.net.peers.pending_requests import sink_of
 from hypercache.wire import ErrorCode
 

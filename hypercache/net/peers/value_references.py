@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from hypercache.limits import KEPT_COMMANDS_MAX_BYTES, KEPT_COMMANDS_SECONDS, KEPT_VALUE_MIN_BYTES
+from hypercache.limits import KEPT_VALUE_MIN_BYTES
+from hypercache.net.peers._limits import KEPT_COMMANDS_MAX_BYTES, KEPT_COMMANDS_SECONDS
 from hypercache.wire.codes import CommandFlag
 
 if TYPE_CHECKING:

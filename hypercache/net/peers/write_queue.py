@@ -22,16 +22,8 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.core.checksum import crc32
-from hypercache.limits import (
-    ANSWERS_DELAY_SECONDS,
-    BATCH_MAX_BYTES,
-    BATCH_MAX_COUNT,
-    HEADER_BYTES,
-    LINK_LINGER_SECONDS,
-    PEER_OUTPUT_MAX_BYTES,
-    PEER_OUTPUT_PAUSE_BYTES,
-    STREAM_TURN_BYTES,
-)
+from hypercache.limits import ANSWERS_DELAY_SECONDS, BATCH_MAX_BYTES, BATCH_MAX_COUNT, HEADER_BYTES, PEER_OUTPUT_PAUSE_BYTES
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS, PEER_OUTPUT_MAX_BYTES, STREAM_TURN_BYTES
 from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC, MAGIC_NUMBER
 
 if TYPE_CHECKING:

@@ -29,8 +29,8 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides, implementer, providedBy
 
 from hypercache.core import COMPILED
-from hypercache.limits import LOOP_FAILURES_MAX_COUNT
 from hypercache.listeners import Listeners
+from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals

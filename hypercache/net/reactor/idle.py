@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.limits import REST_AFTER_SECONDS
+from hypercache.net._limits import REST_AFTER_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -8,7 +8,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.limits import PERIODIC_TASK_REPORT_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import REST_TICK_SECONDS
+from hypercache.net._limits import PERIODIC_TASK_REPORT_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 
 if TYPE_CHECKING:

@@ -12,7 +12,8 @@ import msgspec
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from hypercache.limits import LARGE_REPLY_BYTES, OUTPUT_PIECE_BYTES, OUTPUT_TURN_BYTES, OUTPUT_TURN_PAUSE_SECONDS
+from hypercache.limits import LARGE_REPLY_BYTES, OUTPUT_PIECE_BYTES
+from hypercache.net._limits import OUTPUT_TURN_BYTES, OUTPUT_TURN_PAUSE_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

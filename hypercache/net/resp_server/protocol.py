@@ -15,17 +15,15 @@ from twisted.python.failure import Failure
 from hypercache.limits import (
     CLIENTS_MAX_COUNT,
     DRAIN_STALL_SECONDS,
-    FOREIGN_REPORTS_SECONDS,
     OUTPUT_BUFFER_MAX_BYTES,
     OUTPUT_BUFFER_PAUSE_BYTES,
     OUTPUT_STALL_SECONDS,
     QUERY_BUFFER_MAX_BYTES,
-    READ_CHUNK_BYTES,
-    REFUSED_CLIENTS_MAX_COUNT,
     REPLY_DELAY_MS,
     TCP_KEEPALIVE_SECONDS,
     VALUE_MAX_BYTES,
 )
+from hypercache.net._limits import FOREIGN_REPORTS_SECONDS, READ_CHUNK_BYTES, REFUSED_CLIENTS_MAX_COUNT
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of

@@ -14,14 +14,9 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.errors import BusyError, MalformedMessageError, MessageTooLargeError
-from hypercache.limits import (
-    CUSTOM_TRANSFERS_QUEUED_MAX_BYTES,
-    FRAME_TIMEOUT_SECONDS_PER_MIB,
-    MIB,
-    TRANSFER_PART_BYTES,
-    TRANSFERS_HELD_MAX_BYTES,
-    TRANSFERS_MAX_COUNT,
-)
+from hypercache.limits import MIB, TRANSFER_PART_BYTES
+from hypercache.net._limits import FRAME_TIMEOUT_SECONDS_PER_MIB
+from hypercache.net.streams._limits import CUSTOM_TRANSFERS_QUEUED_MAX_BYTES, TRANSFERS_HELD_MAX_BYTES, TRANSFERS_MAX_COUNT
 from hypercache.net.streams.stream import FINISHED, LOST
 from hypercache.wire import ErrorCode
 from hypercache.wire.events import Extended

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from hypercache.errors import BusyError, LinkLostError
-from hypercache.limits import HEADER_BYTES, STREAM_SHARE_BYTES, STREAMS_HELD_MAX_BYTES
+from hypercache.limits import HEADER_BYTES
+from hypercache.net.streams._limits import STREAM_SHARE_BYTES, STREAMS_HELD_MAX_BYTES
 from hypercache.net.streams.stream import CANCELLED, FINISHED, LOST, OVERLOADED, OVERRUN, REFUSED, Stream
 from hypercache.wire.extension import PLAIN_HEAD
 from hypercache.wire.messages import StreamReset, WindowUpdate

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.logger import Logger
 
 from hypercache.errors import BusyError, LinkLostError
-from hypercache.limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_BYTES, STREAM_WINDOW_COUNT
+from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_BYTES, STREAM_WINDOW_COUNT
 from hypercache.wire.messages import WindowUpdate
 
 if TYPE_CHECKING:

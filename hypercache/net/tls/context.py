@@ -17,7 +17,7 @@ from OpenSSL import SSL, crypto
 
 from hypercache.config.saved_text import did_you_mean_file, in_utf8
 from hypercache.errors import ConfigurationError
-from hypercache.limits import TLS_FILE_MAX_BYTES, TLS_SESSION_SECONDS
+from hypercache.net.tls._limits import TLS_FILE_MAX_BYTES, TLS_SESSION_SECONDS
 from hypercache.net.tls.errors import TLSRefusedError, verdict
 
 if TYPE_CHECKING:

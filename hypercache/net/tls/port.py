@@ -14,17 +14,17 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import (
-    HANDSHAKES_MAX_COUNT,
+from hypercache.limits import HANDSHAKES_MAX_COUNT
+from hypercache.net.auth.certificates import identity_in
+from hypercache.net.log_limiter import LogLimiter
+from hypercache.net.reactor.file_watch import FileWatch
+from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.net.tls._limits import (
     TLS_CHECK_SECONDS,
     TLS_EXPIRY_CHECK_SECONDS,
     TLS_EXPIRY_WARNING_SECONDS,
     TLS_HANDSHAKE_SECONDS,
 )
-from hypercache.net.auth.certificates import identity_in
-from hypercache.net.log_limiter import LogLimiter
-from hypercache.net.reactor.file_watch import FileWatch
-from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tls.context import Certificates, check_settings, date_error, format_time, make_contexts, read_certificates
 from hypercache.net.tls.errors import explain, looks_like_http, looks_like_tls
 from hypercache.net.tls.plaintext_port import shown

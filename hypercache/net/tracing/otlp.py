@@ -20,8 +20,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import TRACE_BATCH_MAX_COUNT, TRACE_FLUSH_SECONDS, TRACE_SPANS_MAX_COUNT
 from hypercache.masking import MASK, masked
+from hypercache.net._limits import TRACE_BATCH_MAX_COUNT, TRACE_FLUSH_SECONDS, TRACE_SPANS_MAX_COUNT
 from hypercache.version import __version__
 from hypercache.wire.tracing import parent_span_id, span_id, trace_id
 

@@ -11,7 +11,8 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError, DiskFullError, NoFileError, StorageError
-from hypercache.limits import RAFT_LOOP_WRITE_MAX_BYTES, RAFT_SEGMENT_BYTES
+from hypercache.limits import RAFT_SEGMENT_BYTES
+from hypercache.persistence._limits import RAFT_LOOP_WRITE_MAX_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, entry_frames
 from hypercache.persistence.raft.recovery import LogContents, read_log
 from hypercache.persistence.raft.segments import RaftSegments, state_record

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.core.checksum import crc32
 from hypercache.errors import LogDamagedError, MalformedMessageError
-from hypercache.limits import HEADER_BYTES, MIB, RAFT_RECORD_BYTES
+from hypercache.limits import HEADER_BYTES, MIB
+from hypercache.persistence._limits import RAFT_RECORD_BYTES
 from hypercache.raft.log import ENTRY_OVERHEAD_BYTES
 from hypercache.wire.header import BASE_VERSION, HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import AppendEntries, LogBatch, LogEntry, LogSegment, LogState

@@ -8,7 +8,8 @@ from typing import Final
 
 import msgspec
 
-from hypercache.limits import HEADER_BYTES, RAFT_CHUNK_BYTES, RAFT_SNAPSHOT_SYNC_BYTES
+from hypercache.limits import HEADER_BYTES, RAFT_CHUNK_BYTES
+from hypercache.persistence._limits import RAFT_SNAPSHOT_SYNC_BYTES
 from hypercache.persistence.disk import DeniedError, Disk
 from hypercache.wire.messages import InstallSnapshot
 

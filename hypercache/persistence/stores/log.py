@@ -18,13 +18,8 @@ from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
 from hypercache.levels import QUORUM
-from hypercache.limits import (
-    DELTA_VALUE_MIN_BYTES,
-    PERSIST_BATCH_BYTES,
-    PERSIST_DEADLINE_ONLY_MIN_BYTES,
-    PERSIST_RETRY_SECONDS,
-    PERSIST_SYNC_SECONDS,
-)
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
+from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_RETRY_SECONDS, PERSIST_SYNC_SECONDS
 from hypercache.persistence.stores.records import Batch, batch_of_journals
 from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
 

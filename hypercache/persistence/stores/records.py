@@ -17,8 +17,9 @@ from hypercache.changes.stamps import halves, ttl_of
 from hypercache.core import COMPILED
 from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import HEADER_BYTES, PERSIST_BATCH_BYTES, PERSIST_PART_BYTES, PERSIST_READ_BYTES, PERSIST_RECORD_MAX_BYTES
+from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
 from hypercache.persistence.raft.records import BadRecord
+from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_READ_BYTES, PERSIST_RECORD_MAX_BYTES
 from hypercache.resp.replies import bulks
 from hypercache.wire import Operation
 from hypercache.wire.events import Extended

@@ -12,9 +12,9 @@ from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
-from hypercache.limits import PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
+from hypercache.persistence.stores._limits import PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.stores.records import (
     BASE,
     END,

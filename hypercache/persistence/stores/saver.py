@@ -10,7 +10,7 @@ from twisted.logger import Logger
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.errors import ConfigurationError
-from hypercache.limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
+from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
 from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_chunks, snapshot_error
 
 if TYPE_CHECKING:

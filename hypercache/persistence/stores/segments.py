@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import StorageError
-from hypercache.limits import RAFT_LOOP_WRITE_MAX_BYTES
+from hypercache.persistence._limits import RAFT_LOOP_WRITE_MAX_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES
 from hypercache.persistence.segments import SegmentedLog, segment_name
 from hypercache.persistence.stores.records import END, FORMAT, SEGMENT

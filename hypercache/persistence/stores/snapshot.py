@@ -6,9 +6,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import StorageError
-from hypercache.limits import PERSIST_BATCH_BYTES, PERSIST_SNAPSHOT_SYNC_BYTES
 from hypercache.persistence.disk import AppendFile, DeniedError, Disk, translate_error
 from hypercache.persistence.segments import segment_name, segment_numbers
+from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_SNAPSHOT_SYNC_BYTES
 from hypercache.persistence.stores.records import BASE, END, FORMAT, SNAPSHOT, Batch
 from hypercache.persistence.stores.segments import NO, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.values import encoded

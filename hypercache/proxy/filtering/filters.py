@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.limits import FILTER_BEAT_SECONDS, FILTER_BUILD_SECONDS, FILTER_BUILD_SLICE_COUNT
 from hypercache.listeners import Listeners
+from hypercache.proxy.filtering._limits import FILTER_BEAT_SECONDS, FILTER_BUILD_SECONDS, FILTER_BUILD_SLICE_COUNT
 from hypercache.slots import SLOTS
 from hypercache.store.cuckoo import CuckooFilter, hash_of
 

@@ -6,7 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.limits import FILTER_BEAT_SECONDS, FILTER_PUSH_PAGES_COUNT, FILTER_PUSH_SECONDS, FILTER_WHOLE_SECONDS
+from hypercache.proxy.filtering._limits import (
+    FILTER_BEAT_SECONDS,
+    FILTER_PUSH_PAGES_COUNT,
+    FILTER_PUSH_SECONDS,
+    FILTER_WHOLE_SECONDS,
+)
 from hypercache.store.filter_pages import AGAIN, DELTA, LAST, WHOLE, Cursor, encode_delta, take_touched
 from hypercache.wire import Capability
 from hypercache.wire.messages import FilterUpdate

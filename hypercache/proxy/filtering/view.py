@@ -14,14 +14,14 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import (
+from hypercache.limits import STORES_MAX_COUNT
+from hypercache.net.log_limiter import LogLimiter
+from hypercache.proxy.filtering._limits import (
     FILTER_AGE_SECONDS,
     FILTER_RECENT_MAX_COUNT,
     FILTER_WHOLE_SECONDS,
     FILTERS_HELD_MAX_BYTES,
-    STORES_MAX_COUNT,
 )
-from hypercache.net.log_limiter import LogLimiter
 from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.store.cuckoo import hash_of
 from hypercache.store.filter_pages import AGAIN, ReceivedFilter, is_first

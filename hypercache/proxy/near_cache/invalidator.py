@@ -15,7 +15,7 @@ import msgspec
 
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.levels import ASYNC
-from hypercache.limits import NEAR_PENDING_MAX_COUNT, NEAR_PUSH_RETRY_SECONDS, NEAR_TRACKED_MAX_COUNT
+from hypercache.proxy._limits import NEAR_PENDING_MAX_COUNT, NEAR_PUSH_RETRY_SECONDS, NEAR_TRACKED_MAX_COUNT
 from hypercache.resp.placement import key_positions
 from hypercache.slots import slot_of
 from hypercache.wire.messages import Invalidate, InvalidKey

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT, REMOTE_ATOMIC_BYTES, REMOTE_STEP_BYTES
+from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT, REMOTE_ATOMIC_BYTES
+from hypercache.remote._limits import REMOTE_STEP_BYTES
 from hypercache.remote.messages import HASH_BYTES, Section, StoreProgress, stamp_bytes
 from hypercache.remote.source.encoder import RecordEncoder
 from hypercache.remote.source.slots import QueriedSlots, SlotStates

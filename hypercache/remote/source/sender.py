@@ -21,6 +21,7 @@ from hypercache import limits
 from hypercache.backoff import Backoff
 from hypercache.cluster_state.remotes import covered_stores, needs_one_primary, store_identity
 from hypercache.errors import RemoteError
+from hypercache.remote import _limits
 from hypercache.remote.connection import ignore
 from hypercache.remote.messages import Receipt, Summary, Unit
 from hypercache.remote.source.copied_store import CopiedStore, Sent
@@ -165,7 +166,7 @@ class Sender:
         if not self.slot_count:
             summary.complete_ms = self._cluster.now_ms()
             return summary
-        if self._channel is not None and self._channel.link.silence(now) > limits.REMOTE_OFFLINE_SECONDS:
+        if self._channel is not None and self._channel.link.silence(now) > _limits.REMOTE_OFFLINE_SECONDS:
             summary.state, summary.reason = OFFLINE, _SILENT
         elif self._error is not None and self._is_failing():
             summary.state, summary.reason = self._error.state, str(self._error)
@@ -182,7 +183,7 @@ class Sender:
         while True:
             await deferLater(self._clock, self._retry_delay() if self._failures else 0)
             if not (self.slot_count and self._cluster.is_current):
-                await deferLater(self._clock, limits.REMOTE_IDLE_SECONDS)
+                await deferLater(self._clock, _limits.REMOTE_IDLE_SECONDS)
                 continue
             began = self._clock.seconds()
             try:
@@ -196,11 +197,11 @@ class Sender:
                 self._note_failure(self._log_unexpected(error), began)
 
     def _retry_delay(self) -> float:
-        limit = limits.REMOTE_RETRY_MAX_SECONDS
+        limit = _limits.REMOTE_RETRY_MAX_SECONDS
         if self._error is not None and self._error.state == FULL:
-            seconds = self._requeued_bytes / limits.REMOTE_FULL_BYTES_PER_SECOND
-            limit = max(limit, min(seconds, limits.REMOTE_FULL_RETRY_MAX_SECONDS))
-        return Backoff(limits.REMOTE_RETRY_FIRST_SECONDS, limit).delay(self._failures - 1)
+            seconds = self._requeued_bytes / _limits.REMOTE_FULL_BYTES_PER_SECOND
+            limit = max(limit, min(seconds, _limits.REMOTE_FULL_RETRY_MAX_SECONDS))
+        return Backoff(_limits.REMOTE_RETRY_FIRST_SECONDS, limit).delay(self._failures - 1)
 
     def _note_failure(self, error: RemoteError, since: float) -> None:
         if self._error is None:
@@ -209,7 +210,7 @@ class Sender:
         if self._is_failing() and error.state != self._logged_state:
             self._logged_state = error.state
             _log.warn("remote {name} is {state}: {reason}", name=self.remote.name, state=error.state, reason=str(error))
-        if error.state == OFFLINE and self._failures % limits.REMOTE_ATTEMPTS_COUNT == 0:
+        if error.state == OFFLINE and self._failures % _limits.REMOTE_ATTEMPTS_COUNT == 0:
             # That node may be cut off from its cluster.
             self._connection.close()
 
@@ -221,13 +222,13 @@ class Sender:
     def _is_failing(self) -> bool:
         """Return True if sessions fail for a lasting reason. Each ring change ends one."""
         error, now = self._error, self._clock.seconds()
-        return error is not None and (error.state != OFFLINE or now > self._failing_since + limits.REMOTE_OFFLINE_SECONDS)
+        return error is not None and (error.state != OFFLINE or now > self._failing_since + _limits.REMOTE_OFFLINE_SECONDS)
 
     async def _run_session(self) -> None:
         self._session, self._number = next(self._sessions), 0
         channel = await self._connection.open(self.remote)
         unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint, known=self._incarnation)
-        receipt = await self._connection.ask(self.remote, unit, limits.REMOTE_DIAL_SECONDS, _SILENT)
+        receipt = await self._connection.ask(self.remote, unit, _limits.REMOTE_DIAL_SECONDS, _SILENT)
         self._check_clock(unit.cut_ms, receipt)
         self._meet(receipt.incarnation)
         self._channel, self._ended = channel, Deferred()
@@ -288,7 +289,7 @@ class Sender:
     def _on_timer(self) -> None:
         self._timer = None
         # A planned promotion waits for the next unit.
-        self._schedule(limits.FEED_INTERVAL_SECONDS if self.remote.stop_token else limits.REMOTE_IDLE_SECONDS)
+        self._schedule(limits.FEED_INTERVAL_SECONDS if self.remote.stop_token else _limits.REMOTE_IDLE_SECONDS)
         if self._scripts.suspended:
             self._schedule(limits.FEED_INTERVAL_SECONDS)
             self._send_if_idle()
@@ -320,28 +321,28 @@ class Sender:
             each.collect()
         if channel is None:
             return
-        if channel.link.silence(now) > limits.REMOTE_SILENCE_SECONDS:
+        if channel.link.silence(now) > _limits.REMOTE_SILENCE_SECONDS:
             self._connection.close()
             raise RemoteError(_SILENT)
         if now >= self._repair_at:
-            self._repair_at = now + limits.REMOTE_REPAIR_SECONDS
+            self._repair_at = now + _limits.REMOTE_REPAIR_SECONDS
             for each in stores:
                 each.slots.repair()
         if channel.is_busy or now < self._next_cut_at:
             self._schedule(limits.FEED_INTERVAL_SECONDS)
-        elif self._in_flight_bytes < limits.REMOTE_WINDOW_BYTES and self._cluster.is_current:
+        elif self._in_flight_bytes < _limits.REMOTE_WINDOW_BYTES and self._cluster.is_current:
             self._cut(now)
         self._send_if_idle()
 
     def _cut(self, now: float) -> None:
         """Send all changes so far, and one step of copying."""
         stores = self._stores.values()
-        sizes = [size for each in stores for size in each.backlog_sizes(now - limits.REMOTE_IDLE_SECONDS)]
+        sizes = [size for each in stores for size in each.backlog_sizes(now - _limits.REMOTE_IDLE_SECONDS)]
         if sum(sizes) - max(sizes, default=0) > limits.REMOTE_ATOMIC_BYTES:
             for each in stores:
                 each.put_off()
         queries = sum(unit.has_query for unit in self._in_flight)
-        has_room = 2 * self._in_flight_bytes < limits.REMOTE_WINDOW_BYTES and queries < limits.REMOTE_QUERIES_MAX_COUNT
+        has_room = 2 * self._in_flight_bytes < _limits.REMOTE_WINDOW_BYTES and queries < _limits.REMOTE_QUERIES_MAX_COUNT
         may_copy = has_room and now >= self._next_copy_at
         sections, sent_by_store, has_copied = [], {}, False
         for each in stores:
@@ -364,19 +365,19 @@ class Sender:
     def _pause_copying(self, began: float) -> None:
         """Leave most of the event loop's time to the clients, after work on a copy or a comparison."""
         now = self._clock.seconds()
-        pause = max(limits.REMOTE_STEP_PAUSE_MIN_SECONDS, limits.REMOTE_STEP_PAUSE_FACTOR * (now - began))
-        self._next_copy_at = min(max(now, self._next_copy_at) + pause, now + limits.REMOTE_STEP_PAUSE_MAX_SECONDS)
+        pause = max(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS, _limits.REMOTE_STEP_PAUSE_FACTOR * (now - began))
+        self._next_copy_at = min(max(now, self._next_copy_at) + pause, now + _limits.REMOTE_STEP_PAUSE_MAX_SECONDS)
 
     def _schedule_copying(self) -> None:
-        self._schedule(max(limits.REMOTE_STEP_PAUSE_MIN_SECONDS, self._next_copy_at - self._clock.seconds()))
+        self._schedule(max(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS, self._next_copy_at - self._clock.seconds()))
 
     def _is_idle(self) -> bool:
-        return bool(self.remote.stop_token) or self._clock.seconds() >= self._sent_at + limits.REMOTE_IDLE_SECONDS / 2
+        return bool(self.remote.stop_token) or self._clock.seconds() >= self._sent_at + _limits.REMOTE_IDLE_SECONDS / 2
 
     def _send_if_idle(self) -> None:
         """Send an empty unit. Its receipt shows that the link works, and that the standby's ring is the same."""
         channel = self._channel
-        if channel is not None and not channel.is_busy and self._clock.seconds() >= self._sent_at + limits.REMOTE_IDLE_SECONDS:
+        if channel is not None and not channel.is_busy and self._clock.seconds() >= self._sent_at + _limits.REMOTE_IDLE_SECONDS:
             self._send([], {}, is_complete=False)
 
     def _next_unit(self, sections: list[Section], *, is_partial: bool = False) -> Unit:
@@ -417,7 +418,7 @@ class Sender:
             began, has_findings = self._clock.seconds(), self._in_flight[0].has_query
             if has_findings and began < self._next_findings_at:
                 # The receipts of a whole window of queries can arrive together.
-                self._schedule(limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
+                self._schedule(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
                 return
             unit = self._in_flight.popleft()
             self._in_flight_bytes -= unit.size
@@ -428,7 +429,7 @@ class Sender:
                         each.is_complete = False
             if has_findings:
                 self._pause_copying(began)
-                self._next_findings_at = self._clock.seconds() + limits.REMOTE_STEP_PAUSE_MIN_SECONDS
+                self._next_findings_at = self._clock.seconds() + _limits.REMOTE_STEP_PAUSE_MIN_SECONDS
             if unit.is_complete:
                 # A write can follow in the same millisecond.
                 self._complete_ms = unit.cut_ms - 1

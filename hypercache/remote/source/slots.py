@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from hypercache.limits import (
+from hypercache.remote._limits import (
     REMOTE_STEP_DIGESTS_COUNT,
     REMOTE_STEP_HASHED_COUNT,
     REMOTE_STEP_LISTED_COUNT,

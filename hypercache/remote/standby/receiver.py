@@ -18,7 +18,7 @@ from hypercache.changes.units import Part as Change
 from hypercache.cluster_state.remotes import covers, hold_reason, store_identity
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
-from hypercache.limits import REMOTE_REPLICAS_SECONDS
+from hypercache.remote._limits import REMOTE_REPLICAS_SECONDS
 from hypercache.remote.local_cluster import require_pair
 from hypercache.remote.messages import Finding, Receipt, stamp_bytes
 from hypercache.remote.standby.findings import answer_query, note_conflicts

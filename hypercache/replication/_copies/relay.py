@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from hypercache.limits import HANDOVER_MAX_SECONDS
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication._replica_acks import ReplicaAcks
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.table import EncodedCopies
+from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.wire.messages import CopyReport, CopyReportResponse
 
 if TYPE_CHECKING:

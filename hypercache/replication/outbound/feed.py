@@ -12,14 +12,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.errors import FeedError
-from hypercache.limits import (
-    FEED_INTERVAL_SECONDS,
-    FEED_PAGE_BYTES,
-    FEED_POLL_SECONDS,
-    FEED_RESEND_BYTES_PER_SECOND,
-    FEED_UNIT_KEYS_COUNT,
-    TRANSFER_PART_BYTES,
-)
+from hypercache.limits import FEED_INTERVAL_SECONDS, FEED_RESEND_BYTES_PER_SECOND, TRANSFER_PART_BYTES
+from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_SECONDS, FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.failures import ending_on_error
 from hypercache.replication.outbound.followed_store import FollowedStore
 from hypercache.replication.outbound.messages import Commit, Entries, Event, Page, Section, SnapshotEnd

@@ -10,7 +10,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache.errors import FeedError, HyperCacheError
-from hypercache.limits import DRAIN_POLL_SECONDS, FEED_LEASE_SECONDS, FEED_SILENCE_SECONDS, FEEDS_MAX_COUNT, STEP_DOWN_SECONDS
+from hypercache.limits import DRAIN_POLL_SECONDS, FEEDS_MAX_COUNT, STEP_DOWN_SECONDS
+from hypercache.replication.outbound._limits import FEED_LEASE_SECONDS, FEED_SILENCE_SECONDS
 from hypercache.replication.outbound.feed import OutboundFeed
 from hypercache.replication.outbound.messages import GONE, Page, Poll
 from hypercache.replication.sync.handlers import SyncHandler

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hypercache.errors import FeedError
-from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT, FEED_UNIT_KEYS_COUNT
+from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT
+from hypercache.replication.outbound._limits import FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.messages import Move
 from hypercache.slots import SLOTS, flags_of, numbered, slot_of, slots_in
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.limits import FEED_CONFIRM_SECONDS
+from hypercache.replication.outbound._limits import FEED_CONFIRM_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from hypercache.errors import FeedError
-from hypercache.limits import FEED_POLL_SECONDS, FEED_SILENCE_SECONDS
+from hypercache.replication.outbound._limits import FEED_POLL_SECONDS, FEED_SILENCE_SECONDS
 from hypercache.replication.outbound.failures import ending_on_error
 from hypercache.replication.outbound.merger import Merger
 from hypercache.replication.outbound.messages import GONE, Entries, Page, Poll, SnapshotEnd, Subscription

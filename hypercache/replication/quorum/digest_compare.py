@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import QUORUM_COMPARE_COUNT, QUORUM_SWEEP_SLOTS_COUNT, TAKEOVER_RETRY_SECONDS
+from hypercache.replication.quorum._limits import QUORUM_COMPARE_COUNT, QUORUM_SWEEP_SLOTS_COUNT, TAKEOVER_RETRY_SECONDS
 from hypercache.replication.quorum.model import takeover
 from hypercache.replication.quorum.model.takeover import Phase
 from hypercache.replication.quorum.records import digests_of

@@ -12,14 +12,8 @@ from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.outbox import COPIED, Change, Outbox
 from hypercache.changes.record_codec import RECORD_BYTES, stamp_in
 from hypercache.changes.stamps import joined
-from hypercache.limits import (
-    QUORUM_BATCH_BYTES,
-    QUORUM_BATCH_COUNT,
-    QUORUM_FRAME_SPARE_BYTES,
-    QUORUM_RETRY_SECONDS,
-    QUORUM_WINDOW_COUNT,
-    TRANSFER_MAX_BYTES,
-)
+from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_FRAME_SPARE_BYTES, QUORUM_WINDOW_COUNT, TRANSFER_MAX_BYTES
+from hypercache.replication.quorum._limits import QUORUM_BATCH_COUNT, QUORUM_RETRY_SECONDS
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch
 from hypercache.replication.quorum.records import WRITTEN, PackedWrite, logged_operation
 from hypercache.replication.send_window import SendWindow

@@ -16,18 +16,20 @@ from hypercache.limits import (
     FORWARD_TIMEOUT_SECONDS,
     LEASE_SECONDS,
     QUORUM_FRAME_SPARE_BYTES,
-    QUORUM_HELD_MAX_COUNT,
-    QUORUM_HELD_SECONDS,
-    QUORUM_PLAN_SECONDS,
-    QUORUM_TICK_SECONDS,
     QUORUM_UNCHECKED_VALUE_BYTES,
-    QUORUM_WHOLE_SECONDS,
     REPLICATION_OUTBOX_MAX_COUNT,
     REQUEST_TIMEOUT_SECONDS,
     TRANSFER_MAX_BYTES,
 )
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.replication.quorum._limits import (
+    QUORUM_HELD_MAX_COUNT,
+    QUORUM_HELD_SECONDS,
+    QUORUM_PLAN_SECONDS,
+    QUORUM_TICK_SECONDS,
+    QUORUM_WHOLE_SECONDS,
+)
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.model.leases import Lease

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from hypercache.limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS
+from hypercache.replication.quorum._limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS
 from hypercache.waiters import Waiters
 from hypercache.wire import Capability
 from hypercache.wire.messages import QuorumPause, QuorumPaused, QuorumResume

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import stamp_in
-from hypercache.limits import QUORUM_EXPIRE_COUNT
 from hypercache.listeners import Listeners
+from hypercache.replication.quorum._limits import QUORUM_EXPIRE_COUNT
 from hypercache.replication.quorum._refill import Refiller
 from hypercache.replication.quorum.digest_compare import DigestComparer
 from hypercache.replication.quorum.epochs import Epochs

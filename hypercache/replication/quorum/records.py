@@ -9,7 +9,8 @@ from xxhash import xxh64_intdigest
 from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
-from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES, QUORUM_PULL_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES
+from hypercache.replication.quorum._limits import QUORUM_PULL_BYTES
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import Message, Status
 from hypercache.wire.kinds import length, rest, text, u32, u64

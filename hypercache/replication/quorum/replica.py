@@ -10,12 +10,8 @@ from hypercache.changes.record_batches import apply_newer_records
 from hypercache.changes.record_codec import DELTA, TOMBSTONE, latest_stamp_in, stamp_in
 from hypercache.changes.stamps import halves, is_too_far_ahead, milliseconds_of
 from hypercache.core import COMPILED
-from hypercache.limits import (
-    CLOCK_SKEW_MAX_SECONDS,
-    QUORUM_PULL_KEYS_COUNT,
-    QUORUM_PULL_SLOTS_COUNT,
-    QUORUM_PULLS_COUNT,
-)
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
+from hypercache.replication.quorum._limits import QUORUM_PULL_KEYS_COUNT, QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
 from hypercache.replication.quorum.records import (
     OVERWRITE_PULL,
     SYNC_PULL,

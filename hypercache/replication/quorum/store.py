@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import QUORUM_STUCK_LEASES_COUNT
+from hypercache.replication.quorum._limits import QUORUM_STUCK_LEASES_COUNT
 from hypercache.replication.quorum.digest_compare import LEFT_OVER
 from hypercache.replication.quorum.model.leases import successor_wait
 from hypercache.replication.quorum.model.takeover import Phase

@@ -10,7 +10,7 @@ import msgspec
 
 from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.stamps import halves
-from hypercache.limits import QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
+from hypercache.replication.quorum._limits import QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
 from hypercache.replication.quorum.model.takeover import Phase
 from hypercache.replication.quorum.records import LATER_PULL, OVERWRITE_PULL, apply_if_newer, known_keys, rewrite, stamp_of
 from hypercache.replication.sync.pulls import Pulls

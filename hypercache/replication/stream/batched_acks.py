@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hypercache.changes.apply import DONE
-from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT, JOINT_ANSWERS_SECONDS
+from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT
+from hypercache.replication.stream._limits import JOINT_ANSWERS_SECONDS
 from hypercache.wire.messages import RecordsTaken
 
 if TYPE_CHECKING:

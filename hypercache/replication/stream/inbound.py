@@ -7,7 +7,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
-from hypercache.limits import UNIT_BACKLOG_MAX_BYTES, WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.replication.stream._limits import UNIT_BACKLOG_MAX_BYTES
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 

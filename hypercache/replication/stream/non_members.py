@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.changes.apply import RETRY_LATER
 from hypercache.cluster_state.former_rings import may_take_any_slot
-from hypercache.limits import NON_MEMBER_WAIT_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.replication.stream._limits import NON_MEMBER_WAIT_SECONDS
 from hypercache.slots import slot_of
 from hypercache.waiters import Waiters
 

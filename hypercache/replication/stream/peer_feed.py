@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hypercache.errors import RequestError
-from hypercache.limits import REPLICATION_SLICE_COUNT
 from hypercache.net.streams.stream import FINISHED
+from hypercache.replication.stream._limits import REPLICATION_SLICE_COUNT
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.wire import Capability, Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse

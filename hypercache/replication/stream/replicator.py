@@ -20,15 +20,10 @@ from hypercache.changes.traced_keys import TracedKeys
 from hypercache.core import COMPILED
 from hypercache.interfaces import IReplicator
 from hypercache.levels import QUORUM
-from hypercache.limits import (
-    CLOCK_SKEW_MAX_SECONDS,
-    REPLICAS_COUNT,
-    REPLICATION_RETRY_MAX_MS,
-    SCRIPT_SENDS_BURST_COUNT,
-    SCRIPT_SENDS_PER_SECOND,
-)
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATION_RETRY_MAX_MS
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
+from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.backoff import Backoff
-from hypercache.limits import REPLICATION_PUT_OFF_MAX_COUNT, REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS
+from hypercache.limits import REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS
+from hypercache.replication.stream._limits import REPLICATION_PUT_OFF_MAX_COUNT
 
 if TYPE_CHECKING:
     from hypercache.changes.outbox import Change

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 from hypercache.changes.message_builder import EncodedRequest
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
-from hypercache.limits import UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
+from hypercache.limits import UNIT_MAX_BYTES
+from hypercache.replication.stream._limits import UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
 from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
 from hypercache.replication.stream.retries import backoff_ms

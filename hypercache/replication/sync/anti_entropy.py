@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 
 from hypercache.changes.apply import RETRY_LATER
 from hypercache.levels import QUORUM
-from hypercache.limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.listeners import Listeners
+from hypercache.replication.sync._limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.replication.sync.diff import compare, keys_of, summary, wanted_records
 from hypercache.replication.sync.job import READS_PER_WRITE, SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit

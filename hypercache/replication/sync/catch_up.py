@@ -16,8 +16,8 @@ from itertools import islice
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from hypercache.limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.ring import NO_NODE, moved_slots
 from hypercache.slots import flags_of, slots_in
 

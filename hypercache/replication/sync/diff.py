@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 import xxhash
 
 from hypercache.changes.stamps import halves, joined
-from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
+from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.sync.pulls import later
 from hypercache.wire.messages import KnownRecord, WantedRecord
 

@@ -22,10 +22,10 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
 from hypercache.slots import slot_of
 from hypercache.wire import Capability, ErrorCode, Extension, More

@@ -30,8 +30,9 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import HANDOVER_MAX_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS
+from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
 from hypercache.replication.sync.handover_source import STILL_SENDING
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, flags_of, slots_in

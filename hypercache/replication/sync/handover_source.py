@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
 
-from hypercache.limits import HANDOVER_MAX_SECONDS, STORES_MAX_COUNT
+from hypercache.limits import STORES_MAX_COUNT
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, HandoverResponse

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
-from hypercache.limits import (
+from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
+from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_DIFFERING_MAX_COUNT,
     ANTI_ENTROPY_DIGESTS_COUNT,
     ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
     ANTI_ENTROPY_PULL_RECORDS_COUNT,
     ANTI_ENTROPY_PULLS_COUNT,
-    ANTI_ENTROPY_RETRY_FIRST_SECONDS,
     ANTI_ENTROPY_RETRY_MAX_SECONDS,
     ANTI_ENTROPY_SLOTS_COUNT,
     ANTI_ENTROPY_SLOTS_FIRST_COUNT,

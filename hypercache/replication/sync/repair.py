@@ -17,11 +17,13 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.changes.stamps import make_stamp
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import HyperCacheError
-from hypercache.limits import (
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
+from hypercache.net.reactor.idle import idle_detector_of
+from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_DIGESTS_COUNT,
     ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
     ANTI_ENTROPY_SLICE_COUNT,
-    CLOCK_SKEW_MAX_SECONDS,
     FORMER_SLOTS_SECONDS,
     REPAIR_DOUBT_SECONDS,
     REPAIR_JOINT_SLOTS_COUNT,
@@ -32,8 +34,6 @@ from hypercache.limits import (
     REPAIR_SUSPECTS_MAX_COUNT,
     REPAIR_TICK_SECONDS,
 )
-from hypercache.net.reactor.idle import idle_detector_of
-from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.sync.anti_entropy import is_synced, settle
 from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from hypercache.ring import NO_NODE

@@ -9,7 +9,11 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_MIN_SECONDS, ANTI_ENTROPY_SLICE_COUNT
+from hypercache.replication.sync._limits import (
+    ANTI_ENTROPY_REST_MAX_SECONDS,
+    ANTI_ENTROPY_REST_MIN_SECONDS,
+    ANTI_ENTROPY_SLICE_COUNT,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable

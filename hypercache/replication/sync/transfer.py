@@ -7,9 +7,9 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
+from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync.record_packer import pack
 from hypercache.slots import BRACE
 from hypercache.wire import Status

@@ -22,7 +22,12 @@ from functools import partial
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
+from hypercache.resp.execution._limits import (
+    BLOCKED_PAUSE_SECONDS,
+    BLOCKED_PRIORITY_SECONDS,
+    BLOCKED_SLICE_COUNT,
+    BLOCKED_SLICE_SECONDS,
+)
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.execution.read_only import writes_selected_store

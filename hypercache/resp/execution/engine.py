@@ -6,8 +6,9 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, REPLIES_PER_READ_MAX_BYTES
+from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.resp.client_writes import OTHERS
+from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.deferred_reply import PendingBatch, together

@@ -6,8 +6,8 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core import COMPILED
-from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.built_in import built_in_commands
+from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.execution.call import explain
 from hypercache.resp.execution.engine import Engine
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC
-from hypercache.limits import FILL_LEASE_KEYS_MAX_BYTES, FILL_LEASES_MAX_COUNT
+from hypercache.resp.execution._limits import FILL_LEASE_KEYS_MAX_BYTES, FILL_LEASES_MAX_COUNT
 
 if TYPE_CHECKING:
     import random

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import SCATTER_PAUSE_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS, STEPS_PER_SLICE_MAX_COUNT
+from hypercache.limits import SCATTER_PAUSE_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS
+from hypercache.resp.execution._limits import STEPS_PER_SLICE_MAX_COUNT
 from hypercache.resp.execution.call import INTERNAL_ERROR, note_if_large
 from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.internal_request import submit

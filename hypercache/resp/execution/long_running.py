@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from greenlet import getcurrent, greenlet
 
 from hypercache.errors import CommandError
-from hypercache.limits import SCRIPT_FIRST_SLICE_SECONDS, SCRIPT_POLL_SECONDS, SCRIPT_SLICE_SECONDS
+from hypercache.limits import SCRIPT_SLICE_SECONDS
 from hypercache.listeners import Listeners
+from hypercache.resp.execution._limits import SCRIPT_FIRST_SLICE_SECONDS, SCRIPT_POLL_SECONDS
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.replies import error
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.limits import NESTED_REQUEST_POLL_SECONDS
+from hypercache.resp.execution._limits import NESTED_REQUEST_POLL_SECONDS
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.replies import error

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hypercache.limits import RAFT_PLUGIN_GROUP_MAX_BYTES, RAFT_PLUGIN_GROUP_MAX_COUNT
+from hypercache.resp.execution._limits import RAFT_PLUGIN_GROUP_MAX_BYTES, RAFT_PLUGIN_GROUP_MAX_COUNT
 from hypercache.resp.metadata.traits import RESTORES_DUMP
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, error

@@ -16,8 +16,8 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution._limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.placement import in_their_places
 from hypercache.resp.replies import ONE, ZERO, array

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.limits import INVALIDATION_ENTRY_COUNT, INVALIDATION_STEP_COUNT, RAFT_APPEND_MAX_BYTES, STEP_SECONDS
+from hypercache.limits import RAFT_APPEND_MAX_BYTES, STEP_SECONDS
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution._limits import INVALIDATION_ENTRY_COUNT, INVALIDATION_STEP_COUNT
 from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import error, integer

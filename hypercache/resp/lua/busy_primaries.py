@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import BUSY_NOTICE_SECONDS
+from hypercache.resp.lua._limits import BUSY_NOTICE_SECONDS
 from hypercache.resp.replies import OK
 from hypercache.resp.session import Session, internal_session
 from hypercache.resp.table import command

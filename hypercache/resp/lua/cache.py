@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import SCRIPTS_EVALUATED_MAX_COUNT
+from hypercache.resp.lua._limits import SCRIPTS_EVALUATED_MAX_COUNT
 from hypercache.resp.lua.shebang import ScriptFlag, flags_named, in_order, read_header, read_script_flags
 from hypercache.scripting.libraries import Library, LibraryFunction
 

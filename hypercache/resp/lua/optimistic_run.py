@@ -11,12 +11,6 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import (
-    RAFT_RESERVE_AFTER_CONFLICTS_COUNT,
-    RAFT_RESERVE_AFTER_SECONDS,
-    RAFT_SCRIPT_MESSAGES_MAX_BYTES,
-    SCRIPT_ATTEMPTS_MAX_COUNT,
-)
 from hypercache.resp.commands.streams.entries import xadd_options
 from hypercache.resp.execution.batch import have_changed, marks, propose_if_unchanged, small_digest
 from hypercache.resp.execution.call import call
@@ -24,6 +18,12 @@ from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_at import with_fixed_time
+from hypercache.resp.lua._limits import (
+    RAFT_RESERVE_AFTER_CONFLICTS_COUNT,
+    RAFT_RESERVE_AFTER_SECONDS,
+    RAFT_SCRIPT_MESSAGES_MAX_BYTES,
+    SCRIPT_ATTEMPTS_MAX_COUNT,
+)
 from hypercache.resp.metadata.traits import IGNORES_VALUE, USES_STRING_RANGE
 from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import BUSY_SECONDS, LIBRARY_LOAD_SECONDS, MIB, SCRIPT_MEMORY_BYTES
+from hypercache.limits import BUSY_SECONDS, MIB
 from hypercache.listeners import Listeners
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
@@ -20,6 +20,7 @@ from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.execution.read_only import writes_selected_store
+from hypercache.resp.lua._limits import LIBRARY_LOAD_SECONDS, SCRIPT_MEMORY_BYTES
 from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun

@@ -11,8 +11,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from hypercache.limits import TRACKED_KEYS_MAX_COUNT
 from hypercache.listeners import Listeners
+from hypercache.resp._limits import TRACKED_KEYS_MAX_COUNT
 from hypercache.resp.metadata.traits import IS_BATCH
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, bulks, integer, nil, push

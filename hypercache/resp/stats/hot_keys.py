@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.limits import HOTKEYS_CANDIDATES_COUNT, HOTKEYS_KEY_MAX_BYTES
+from hypercache.resp._limits import HOTKEYS_CANDIDATES_COUNT, HOTKEYS_KEY_MAX_BYTES
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.server.role import is_standalone
 from hypercache.resp.placement import key_positions

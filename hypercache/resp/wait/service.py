@@ -10,7 +10,8 @@ from itertools import count as numbers
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from hypercache.limits import WAIT_REPEATED_RESPONSE_SECONDS, WAIT_RESPONSE_SECONDS
+from hypercache.limits import WAIT_RESPONSE_SECONDS
+from hypercache.resp._limits import WAIT_REPEATED_RESPONSE_SECONDS
 from hypercache.resp.client_writes import HERE, OTHERS
 from hypercache.resp.wait.progress import MAY_BE_LOST, NOWHERE, Copies
 from hypercache.resp.wait.queries import ALL_REPLICAS, CountQuery, Queries, least

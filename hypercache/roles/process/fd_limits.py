@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from hypercache.limits import OPERATORS_MAX_COUNT, OWN_DESCRIPTORS_COUNT
+from hypercache.limits import OPERATORS_MAX_COUNT
+from hypercache.roles.process._limits import OWN_DESCRIPTORS_COUNT
 
 if TYPE_CHECKING:
     from hypercache.config import Settings

@@ -8,7 +8,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.levels import QUORUM
-from hypercache.limits import LAST_COPY_ABSENT_SECONDS, LAST_COPY_POLL_SECONDS
+from hypercache.roles.process._limits import LAST_COPY_ABSENT_SECONDS, LAST_COPY_POLL_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

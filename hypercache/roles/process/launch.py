@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import START_WATCHED_SECONDS
+from hypercache.roles.process._limits import START_WATCHED_SECONDS
 from hypercache.roles.process.fatal_signals import log_fatal_signals
 from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.log_output import configure_log

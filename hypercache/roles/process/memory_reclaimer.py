@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from twisted.application.service import Service
 
 from hypercache.core import COMPILED
-from hypercache.limits import (
-    DEFRAG_CPU_MAX_PERCENT,
+from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
+from hypercache.roles._limits import MAINTENANCE_STEP_SECONDS
+from hypercache.roles.process._limits import (
     HEAP_TRIM_INTERVAL_SECONDS,
     HEAP_TRIM_MIN_BYTES,
     HEAP_TRIM_THRESHOLD_PERCENT,
     HEAP_TRIM_WINDOW_SECONDS,
-    MAINTENANCE_STEP_SECONDS,
     MEMORY_CHECK_SECONDS,
 )
 

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from hypercache.limits import READY_POLL_SECONDS, READY_REPORT_SECONDS
+from hypercache.limits import READY_POLL_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.roles.process._limits import READY_REPORT_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

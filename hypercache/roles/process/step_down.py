@@ -9,9 +9,10 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import BULK_POLL_SECONDS, STEP_DOWN_SECONDS
+from hypercache.limits import STEP_DOWN_SECONDS
 from hypercache.resp import RequestParser, ServerContext, engine_for
 from hypercache.resp.session import internal_session
+from hypercache.roles.process._limits import BULK_POLL_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

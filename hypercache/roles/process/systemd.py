@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from hypercache.limits import SERVICE_MANAGER_EXTEND_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.roles.process._limits import SERVICE_MANAGER_EXTEND_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

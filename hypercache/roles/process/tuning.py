@@ -14,7 +14,7 @@ from twisted.logger import Logger, LogLevel
 
 from hypercache.core import COMPILED
 from hypercache.errors import BackendError, ConfigurationError, PluginError, StorageError
-from hypercache.limits import FAILED_STOP_SECONDS
+from hypercache.roles.process._limits import FAILED_STOP_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

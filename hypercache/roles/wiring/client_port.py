@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster.clients.overrides import ClusterOverrides
 from hypercache.errors import ConfigurationError
-from hypercache.limits import DRAIN_SECONDS, DRAIN_WORKERS_SECONDS, STORE_NAME_MAX_BYTES
+from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
@@ -29,6 +29,7 @@ from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
 from hypercache.resp.snapshots import Snapshots
+from hypercache.roles._limits import DRAIN_WORKERS_SECONDS
 from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text

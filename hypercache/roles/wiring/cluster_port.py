@@ -21,7 +21,7 @@ from hypercache.cluster.nodes.bootstrap import Bootstrap
 from hypercache.cluster.nodes.handlers import membership_handlers
 from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
 from hypercache.cluster.nodes.membership import Membership
-from hypercache.limits import CREDENTIALS_CHECK_SECONDS, LINK_OVERDUE_SECONDS
+from hypercache.limits import CREDENTIALS_CHECK_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.auth.providers import provider_named
@@ -41,6 +41,7 @@ from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
 from hypercache.plugin_loader import Plugins, plugin_handlers
+from hypercache.roles._limits import LINK_OVERDUE_SECONDS
 from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.wire import Capability, Message, NodeType
 from hypercache.wire.messages import Relay

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from hypercache.limits import IMPORT_PROGRESS_MAX_COUNT
+from hypercache.roles._limits import IMPORT_PROGRESS_MAX_COUNT
 from hypercache.transfer.progress_format import ImportProgress
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from hypercache.changes.stamps import ORIGIN_BITS
 from hypercache.cluster_state.state import LogPosition
 from hypercache.errors import StorageError
-from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
@@ -28,6 +28,7 @@ from hypercache.persistence.stores.synced_epochs import SyncedEpochs
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.stores import RefusingLog
 from hypercache.resp.commands.server.save import LOADING
+from hypercache.roles._limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
 from hypercache.roles.process.tuning import report_failure
 
 if TYPE_CHECKING:

@@ -14,12 +14,12 @@ from twisted.internet.error import CannotListenError
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
-from hypercache.limits import CLUSTER_CLIENTS_PORT_STEP
 from hypercache.net.addresses import advertised_address, format_address, names_port
 from hypercache.net.endpoints import endpoint_string, make_endpoint, requested_port
 from hypercache.net.optional_port import offer_port, request_port
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import port_tls
+from hypercache.roles._limits import CLUSTER_CLIENTS_PORT_STEP
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -11,7 +11,6 @@ from hypercache.cluster.fences.gates import gate_confirmations
 from hypercache.cluster_state.remotes import write_refusals
 from hypercache.cluster_state.sharding import affects_sharding, needs_majority
 from hypercache.cluster_state.state import ControlState, NodeKind
-from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.circuit_breaker import CircuitBreakers
@@ -29,6 +28,7 @@ from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication.ring_view import RingView
 from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService
+from hypercache.roles._limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.serving import Serving
 from hypercache.serving.reasons import NO_MAJORITY

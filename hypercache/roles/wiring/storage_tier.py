@@ -7,14 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.task import deferLater
 
-from hypercache.limits import (
-    DRAIN_POLL_SECONDS,
-    DRAIN_SECONDS,
-    DRAIN_STALL_SECONDS,
-    STORAGE_MEMBERS_SECONDS,
-    STORAGE_SLOW_REQUEST_SECONDS,
-)
+from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, DRAIN_STALL_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.roles._limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp

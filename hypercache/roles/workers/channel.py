@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from twisted.protocols.basic import Int32StringReceiver
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RequestError
-from hypercache.limits import WORKER_REQUEST_SECONDS, WORKER_REQUESTS_MAX_COUNT
+from hypercache.roles.workers._limits import WORKER_REQUEST_SECONDS, WORKER_REQUESTS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -15,9 +15,10 @@ from twisted.internet.interfaces import IReadDescriptor
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from hypercache.limits import WORKER_ACCEPT_RETRY_SECONDS, WORKERS_MAX_COUNT
+from hypercache.limits import WORKERS_MAX_COUNT
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.epoll import DirectServer, DirectUnixServer
+from hypercache.roles.workers._limits import WORKER_ACCEPT_RETRY_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

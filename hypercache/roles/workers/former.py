@@ -8,7 +8,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.state import ControlState, MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import worker_number
-from hypercache.limits import WORKER_REMOVAL_RETRY_SECONDS
+from hypercache.roles.workers._limits import WORKER_REMOVAL_RETRY_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime

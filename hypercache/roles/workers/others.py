@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.errors import DeadlineError, RequestError
-from hypercache.limits import WORKER_INVALIDATIONS_MAX_BYTES, WORKER_RELAY_SECONDS
+from hypercache.roles.workers._limits import WORKER_INVALIDATIONS_MAX_BYTES, WORKER_RELAY_SECONDS
 from hypercache.roles.workers.connections import worker_of
 
 if TYPE_CHECKING:

@@ -18,7 +18,9 @@ from twisted.logger import Logger, LogLevel
 
 from hypercache.backoff import Backoff
 from hypercache.errors import LinkLostError, RequestError
-from hypercache.limits import (
+from hypercache.listeners import Listeners
+from hypercache.net.reactor.interfaces import installed_reactor
+from hypercache.roles.workers._limits import (
     WORKER_HUNG_SECONDS,
     WORKER_LOG_LINE_MAX_BYTES,
     WORKER_OUTPUT_SECONDS,
@@ -30,8 +32,6 @@ from hypercache.limits import (
     WORKER_START_POLL_SECONDS,
     WORKER_STOP_SECONDS,
 )
-from hypercache.listeners import Listeners
-from hypercache.net.reactor.interfaces import installed_reactor
 from hypercache.roles.workers.assignment import CHANNEL_DESCRIPTOR, HANDOVER_DESCRIPTOR, REMOVED_STATUS, Assignment, as_text
 from hypercache.roles.workers.channel import Channel
 from hypercache.roles.workers.connections import serve_socket

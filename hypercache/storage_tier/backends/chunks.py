@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import STORAGE_PART_BYTES
+from hypercache.storage_tier.backends._limits import STORAGE_PART_BYTES
 from hypercache.values import Encoded
 
 if TYPE_CHECKING:

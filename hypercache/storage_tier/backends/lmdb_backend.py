@@ -20,8 +20,8 @@ from zope.interface import implementer
 from hypercache.core.checksum import crc32
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IStorageBackendFactory
-from hypercache.limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
 from hypercache.slots import slot_of
+from hypercache.storage_tier._limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
 from hypercache.storage_tier.backends.checksums import decode_record, due_ms_of, encode_record, is_valid
 from hypercache.storage_tier.backends.lmdb_file import open_environment
 from hypercache.storage_tier.backends.threaded import ThreadedBackend

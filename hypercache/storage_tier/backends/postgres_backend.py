@@ -11,9 +11,9 @@ from zope.interface import implementer
 
 from hypercache.errors import BackendError, BackendRefusedError, BackendUnavailableError, ConfigurationError
 from hypercache.interfaces import IStorageBackendFactory
-from hypercache.limits import STORAGE_PART_BYTES, STORAGE_STATEMENT_BYTES, STORAGE_STATEMENT_COUNT
 from hypercache.slots import slot_of
 from hypercache.storage_tier.backends import postgres_statements as sql
+from hypercache.storage_tier.backends._limits import STORAGE_PART_BYTES, STORAGE_STATEMENT_BYTES, STORAGE_STATEMENT_COUNT
 from hypercache.storage_tier.backends.chunks import CHUNKED, join_chunks, needs_chunking, split_chunks
 from hypercache.storage_tier.backends.postgres_session import Session
 from hypercache.storage_tier.backends.threaded import ThreadedBackend

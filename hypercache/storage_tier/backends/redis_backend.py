@@ -16,9 +16,14 @@ from zope.interface import implementer
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError, ConfigurationError
 from hypercache.interfaces import IStorageBackendFactory
-from hypercache.limits import STORAGE_PART_BYTES, STORAGE_SCRIPT_COUNT, STORAGE_SCRIPT_MAX_BYTES, STORAGE_STATEMENT_BYTES
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier.backends import redis_scripts as lua
+from hypercache.storage_tier.backends._limits import (
+    STORAGE_PART_BYTES,
+    STORAGE_SCRIPT_COUNT,
+    STORAGE_SCRIPT_MAX_BYTES,
+    STORAGE_STATEMENT_BYTES,
+)
 from hypercache.storage_tier.backends.chunks import CHUNKED, join_chunks, needs_chunking, split_chunks
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.backends.urls import server_url

@@ -16,8 +16,9 @@ from zope.interface import implementer
 
 from hypercache.errors import BackendError, BackendUnavailableError, BusyError
 from hypercache.interfaces import IStorageBackend
-from hypercache.limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT, STORAGE_WRITES_MAX_BYTES, STORAGE_WRITES_MAX_COUNT
 from hypercache.persistence.io_worker import JournalThread
+from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT
+from hypercache.storage_tier.backends._limits import STORAGE_WRITES_MAX_BYTES, STORAGE_WRITES_MAX_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord, latest
 
 if TYPE_CHECKING:

@@ -21,17 +21,17 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger, LogLevel
 
 from hypercache.levels import QUORUM
-from hypercache.limits import (
+from hypercache.net.outage_log import Outage
+from hypercache.resp.placement import key_positions
+from hypercache.resp.table import Command, Needs
+from hypercache.slots import slot_of
+from hypercache.storage_tier._limits import (
     LOADING_ERROR_MAX_BYTES,
     LOADING_KNOWN_MAX_COUNT,
     LOADING_NEGATIVES_MAX_COUNT,
     LOADING_RETRY_SECONDS,
     LOADING_WAITING_MAX_COUNT,
 )
-from hypercache.net.outage_log import Outage
-from hypercache.resp.placement import key_positions
-from hypercache.resp.table import Command, Needs
-from hypercache.slots import slot_of
 from hypercache.storage_tier.loading.missing import missing_keys
 from hypercache.storage_tier.loading.sources import SourceChain
 from hypercache.store.fill_leases import FillLease

@@ -12,8 +12,8 @@ from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
 from hypercache.errors import BackendError, BackendRefusedError
-from hypercache.limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.net.outage_log import Outage
+from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.server.batch_bisect import BatchBisector
 from hypercache.wire import ErrorCode, Extension, Operation, Status

@@ -21,21 +21,15 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, RequestError
 from hypercache.levels import QUORUM
-from hypercache.limits import (
-    STORAGE_COLLECT_SECONDS,
-    STORAGE_COMPARED_COUNT,
-    STORAGE_COMPARED_SLOTS_COUNT,
-    STORAGE_FILLING_SHARE,
-    STORAGE_RETRY_SECONDS,
-    STORAGE_SCANS_COUNT,
-    STORAGE_WARM_UP_COUNT,
-)
+from hypercache.limits import STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
 from hypercache.listeners import Listeners
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import batch, later
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
+from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
+from hypercache.storage_tier.write_behind._limits import STORAGE_COMPARED_COUNT, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_FILLING_SHARE
 from hypercache.storage_tier.write_behind.eviction_guard import StoreBacking
 from hypercache.store.replica import is_same_write
 

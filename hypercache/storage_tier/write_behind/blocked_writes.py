@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.limits import (
+from hypercache.resp.execution.local_run import NOT_YET
+from hypercache.storage_tier.write_behind._limits import (
     STORAGE_WAITING_LOOK_SECONDS,
     STORAGE_WAITING_MAX_BYTES,
     STORAGE_WAITING_MAX_COUNT,
     STORAGE_WAITING_MAX_SECONDS,
 )
-from hypercache.resp.execution.local_run import NOT_YET
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.limits import (
-    DELTA_VALUE_MIN_BYTES,
-    OPERATION_LOG_STEP_BYTES,
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, OPERATION_LOG_STEP_BYTES
+from hypercache.storage_tier.records import StoredRecord
+from hypercache.storage_tier.write_behind._limits import (
     STORAGE_LONG_MAX_SECONDS,
     STORAGE_LONG_MIN_SECONDS,
     STORAGE_LONG_PER_SECOND_BYTES,
 )
-from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ import msgspec
 
 from hypercache.core.checksum import crc32
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
-from hypercache.limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
+from hypercache.storage_tier._limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
 from hypercache.storage_tier.backends.lmdb_file import open_environment
 from hypercache.storage_tier.records import STAMP_BYTES, StoredRecord, head_of, stamp_bytes, unpack
 

@@ -8,7 +8,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
-from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS, STORAGE_RETRY_SECONDS
+from hypercache.limits import STORAGE_RETRY_SECONDS
+from hypercache.storage_tier.write_behind._limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

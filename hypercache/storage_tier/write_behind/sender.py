@@ -18,13 +18,13 @@ from hypercache.limits import (
     REPLICATION_RETRY_FIRST_MS,
     REPLICATION_RETRY_MAX_MS,
     REPLICATION_WINDOW_COUNT,
-    STORAGE_BATCH_MAX_BYTES,
-    STORAGE_UNIT_RECORD_SECONDS,
     TRANSFER_PART_BYTES,
 )
 from hypercache.net.outage_log import Outage
 from hypercache.net.streams.fragments import transfer_seconds
+from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.server.writes import REJECTED_SINGLE
+from hypercache.storage_tier.write_behind._limits import STORAGE_UNIT_RECORD_SECONDS
 from hypercache.wire import Message, Operation, Status
 from hypercache.wire.extension import stamped_head
 from hypercache.wire.messages import ReplicateData, ReplicateResponse

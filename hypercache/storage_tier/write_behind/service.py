@@ -25,9 +25,10 @@ from twisted.python.failure import Failure
 
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.errors import BackendUnavailableError, BusyError
-from hypercache.limits import STORAGE_BATCH_MAX_BYTES, STORAGE_RETRY_SECONDS
+from hypercache.limits import STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.persistence.io_worker import JournalThread
+from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.write_behind._merged import MergedRecords
 from hypercache.storage_tier.write_behind._release import Release

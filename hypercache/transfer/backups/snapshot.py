@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
 from hypercache.errors import TransferError
-from hypercache.limits import BACKUP_ATTEMPTS_COUNT, BACKUP_IDLE_SECONDS, BACKUP_RETRY_SECONDS
+from hypercache.limits import BACKUP_IDLE_SECONDS
 from hypercache.transfer import scan
+from hypercache.transfer._limits import BACKUP_ATTEMPTS_COUNT, BACKUP_RETRY_SECONDS
 from hypercache.transfer.backups.locations import STANDARD_STREAM
 from hypercache.transfer.connection import ReplyError
 from hypercache.transfer.loader import is_unsupported

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import IMPORT_LARGE_KEY_BYTES, IMPORT_LARGE_KEYS_SHARE, RECOPY_BATCH_BYTES, RECOPY_BATCH_COUNT
+from hypercache.transfer._limits import IMPORT_LARGE_KEY_BYTES, IMPORT_LARGE_KEYS_SHARE, RECOPY_BATCH_BYTES, RECOPY_BATCH_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import TransferError
-from hypercache.limits import IMPORT_LARGE_KEY_BYTES, IMPORT_MERGED_MAX_COUNT
+from hypercache.transfer._limits import IMPORT_LARGE_KEY_BYTES, IMPORT_MERGED_MAX_COUNT
 from hypercache.transfer.connection import pack
 from hypercache.transfer.notifications.budget import ReadBudget
 from hypercache.transfer.notifications.subscription import ANY_DATABASE

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.client.servers import display_address
 from hypercache.errors import TransferError
-from hypercache.limits import IMPORT_CONFIRM_SECONDS, IMPORT_MERGED_MAX_COUNT, IMPORT_STOP_SECONDS, TRANSFER_RETRY_SECONDS
 from hypercache.slots import SLOTS
+from hypercache.transfer._limits import IMPORT_CONFIRM_SECONDS, IMPORT_MERGED_MAX_COUNT, IMPORT_STOP_SECONDS, TRANSFER_RETRY_SECONDS
 from hypercache.transfer.checkpoint import StartOverError
 from hypercache.transfer.compare import Comparison, Options
 from hypercache.transfer.connection import Connection, ConnectionLostError

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 
 from hypercache.errors import TransferError
-from hypercache.limits import IMPORT_STALE_MAX_COUNT, TRANSFER_BATCH_BYTES, TRANSFER_TIMEOUT_SECONDS
+from hypercache.limits import TRANSFER_BATCH_BYTES
+from hypercache.transfer._limits import IMPORT_STALE_MAX_COUNT, TRANSFER_TIMEOUT_SECONDS
 from hypercache.transfer.connection import CommandParser, Connection, ConnectionLostError, ReplyError, pack
 from hypercache.transfer.retry import call
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from hypercache.limits import IMPORT_REWIND_BYTES, TRANSFER_BATCH_BYTES
+from hypercache.limits import TRANSFER_BATCH_BYTES
+from hypercache.transfer._limits import IMPORT_REWIND_BYTES
 from hypercache.transfer.checkpoint import Position, StartOverError
 from hypercache.transfer.connection import CommandParser, pack
 from hypercache.transfer.psync.recopy import Recopier

@@ -13,8 +13,8 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.errors import TransferError
-from hypercache.limits import RECOPY_MAX_COUNT
 from hypercache.slots import slot_of
+from hypercache.transfer._limits import RECOPY_MAX_COUNT
 from hypercache.transfer.checkpoint import StartOverError
 from hypercache.transfer.connection import ConnectionLostError, ReplyError, pack, parse_info
 from hypercache.transfer.documents import TextReads

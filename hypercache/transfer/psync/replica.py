@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.client.servers import display_address
 from hypercache.errors import TransferError
-from hypercache.limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, TRANSFER_RETRY_SECONDS
+from hypercache.transfer._limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, TRANSFER_RETRY_SECONDS
 from hypercache.transfer.checkpoint import ImportRunningError, StartOverError
 from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError
 from hypercache.transfer.left_out import report_server

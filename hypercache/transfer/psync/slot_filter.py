@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import RECOPY_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
+from hypercache.transfer._limits import RECOPY_MAX_COUNT
 from hypercache.transfer.checkpoint import StartOverError
 from hypercache.transfer.connection import CommandParser, pack
 from hypercache.transfer.rdb_file import Database, Key, KeyCommands, Unsupported

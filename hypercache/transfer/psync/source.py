@@ -7,7 +7,7 @@ import threading
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from hypercache.errors import TransferError
-from hypercache.limits import TRANSFER_TIMEOUT_SECONDS
+from hypercache.transfer._limits import TRANSFER_TIMEOUT_SECONDS
 from hypercache.transfer.checkpoint import StartOverError
 from hypercache.transfer.connection import Connection, ConnectionLostError, parse_info
 from hypercache.transfer.psync.stream_reader import ReplicaMinimum, StreamReader, is_shutting_down

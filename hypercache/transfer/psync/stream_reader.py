@@ -13,7 +13,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import TransferError
-from hypercache.limits import IMPORT_SPOOL_FILE_BYTES, IMPORT_SPOOL_MEMORY_BYTES, TRANSFER_BATCH_BYTES, TRANSFER_TIMEOUT_SECONDS
+from hypercache.limits import TRANSFER_BATCH_BYTES
+from hypercache.transfer._limits import IMPORT_SPOOL_FILE_BYTES, IMPORT_SPOOL_MEMORY_BYTES, TRANSFER_TIMEOUT_SECONDS
 from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError, pack, parse_info
 from hypercache.transfer.psync.spool import Spool
 

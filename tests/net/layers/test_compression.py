@@ -17,7 +17,8 @@ from zope.interface.verify import verifyObject
 
 from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IFrameLayer, IFrameLayerFactory
-from hypercache.limits import INFLATED_BATCH_BYTES, KIB, MIB, SMALL_FRAME_BYTES
+from hypercache.limits import KIB, MIB, SMALL_FRAME_BYTES
+from hypercache.net._limits import INFLATED_BATCH_BYTES
 from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.wire import Capability, Extension, More

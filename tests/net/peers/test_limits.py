@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hypercache.limits import LINK_LINGER_SECONDS, PEER_OUTPUT_MAX_BYTES, PEER_OUTPUT_PAUSE_BYTES
+from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS, PEER_OUTPUT_MAX_BYTES
 from hypercache.net.peers.factory import ReceiveBudget
 from hypercache.wire.header import HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import Heartbeat, ReplicateData

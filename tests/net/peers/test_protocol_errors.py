@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from hypercache.limits import LINK_LINGER_SECONDS
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS
 from hypercache.wire import Extension, encode_extended
 from hypercache.wire.events import Extended
 from hypercache.wire.header import HEADER, MAGIC_NUMBER, frame

@@ -10,7 +10,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
-from hypercache.limits import REQUEST_ATTEMPTS_COUNT, REQUEST_RETRY_FIRST_SECONDS, REQUEST_RETRY_MAX_SECONDS
+from hypercache.limits import REQUEST_ATTEMPTS_COUNT
+from hypercache.net.peers._limits import REQUEST_RETRY_FIRST_SECONDS, REQUEST_RETRY_MAX_SECONDS
 from hypercache.net.peers.pending_requests import PendingRequests, RequestNumbers
 from hypercache.net.peers.retry import Retrying
 from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse

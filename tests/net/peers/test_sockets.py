@@ -10,7 +10,7 @@ from twisted.internet import reactor, ssl
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import HostnameEndpoint, connectProtocol, wrapClientTLS
 
-from hypercache.limits import LINK_LINGER_SECONDS
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS
 from hypercache.wire.header import frame
 from hypercache.wire.messages import HeartbeatResponse, ReplicateData
 from tests.net.peers.stubs import Handler, RemotePeer, beat, codes, noise, peer_factory, write

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import ANSWERS_DELAY_SECONDS, STREAM_TURN_BYTES
+from hypercache.limits import ANSWERS_DELAY_SECONDS
+from hypercache.net.peers._limits import STREAM_TURN_BYTES
 from hypercache.net.peers.write_queue import BatchLimits, encode_frames
 from hypercache.wire.messages import Heartbeat
 from tests.net.peers.write_recorder import BULK, Written, a, numbers, urgent

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from hypercache.limits import LINK_LINGER_SECONDS
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS
 from hypercache.net.peers.write_queue import BatchLimits, encode_frames
 from hypercache.wire import Decoder
 from hypercache.wire.events import Extended

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import STREAM_SHARE_BYTES, STREAM_TURN_BYTES
+from hypercache.net.peers._limits import STREAM_TURN_BYTES
 from hypercache.net.peers.write_queue import BatchLimits, encode_frames
+from hypercache.net.streams._limits import STREAM_SHARE_BYTES
 from hypercache.wire.messages import Heartbeat
 from tests.net.peers.write_recorder import BUFFER_BYTES, Written, a, numbers, urgent
 

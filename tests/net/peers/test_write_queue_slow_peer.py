@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import PEER_OUTPUT_MAX_BYTES, PEER_OUTPUT_PAUSE_BYTES
+from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES
+from hypercache.net.peers._limits import PEER_OUTPUT_MAX_BYTES
 from hypercache.net.peers.write_queue import BatchLimits
 from tests.net.peers.write_recorder import BULK, Written, a, named, numbers, urgent
 

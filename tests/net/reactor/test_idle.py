@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hypercache.limits import REST_AFTER_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import REST_TICK_SECONDS
+from hypercache.net._limits import REST_AFTER_SECONDS
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.periodic import PeriodicTask
 

@@ -9,7 +9,7 @@ import pytest
 import pytest_twisted
 
 from hypercache.core import COMPILED
-from hypercache.limits import LOOP_FAILURES_MAX_COUNT
+from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
 from tests.net.client_port import client_factory
 from tests.net.sockets import Sockets, until
 from tests.resp.exchange import request

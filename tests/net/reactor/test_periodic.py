@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
 import hypercache
-from hypercache.limits import PERIODIC_TASK_REPORT_SECONDS
+from hypercache.net._limits import PERIODIC_TASK_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from twisted.internet import reactor
 from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED
-from hypercache.limits import TLS_HANDSHAKE_SECONDS
 from hypercache.net.reactor import twisted_internals
 from hypercache.net.reactor.epoll import DirectServer, EpollReactor
+from hypercache.net.tls._limits import TLS_HANDSHAKE_SECONDS
 from hypercache.net.tls.port import PortTLS
 from hypercache.net.tls.transport import BasicTLSTransport, CompiledTLSTransport, TLSTransport
 from tests.certificates import TestAuthority

@@ -10,7 +10,7 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.task import Clock
 
-from hypercache.limits import READ_CHUNK_BYTES
+from hypercache.net._limits import READ_CHUNK_BYTES
 from hypercache.net.tls.port import PortTLS
 from hypercache.resp.execution.blocking import WaitQueues
 from tests.certificates import TestAuthority

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
-from hypercache.limits import STREAM_TURN_BYTES
 from hypercache.net.metrics import MessageMetrics
+from hypercache.net.peers._limits import STREAM_TURN_BYTES
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Extension
 from hypercache.wire.extension import decode_extended, encode_extension

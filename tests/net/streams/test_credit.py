@@ -11,15 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hypercache.errors import BusyError
-from hypercache.limits import (
-    HEADER_BYTES,
-    STREAM_OUTBOX_MAX_COUNT,
-    STREAM_SHARE_BYTES,
-    STREAM_TURN_BYTES,
-    STREAM_WINDOW_BYTES,
-    STREAM_WINDOW_COUNT,
-)
+from hypercache.limits import HEADER_BYTES
+from hypercache.net.peers._limits import STREAM_TURN_BYTES
 from hypercache.net.streams import multiplexer as streams_module
+from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_SHARE_BYTES, STREAM_WINDOW_BYTES, STREAM_WINDOW_COUNT
 from hypercache.net.streams.multiplexer import FINISHED, OVERLOADED, OVERRUN
 from hypercache.wire.extension import decode_extended
 from hypercache.wire.messages import StreamReset, WindowUpdate

@@ -10,7 +10,9 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTooLargeError
-from hypercache.limits import MIB, TRANSFER_MIN_BYTES, TRANSFERS_MAX_COUNT
+from hypercache.limits import MIB
+from hypercache.net.peers._limits import TRANSFER_MIN_BYTES
+from hypercache.net.streams._limits import TRANSFERS_MAX_COUNT
 from hypercache.net.streams.fragments import ReassemblyBudget
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.events import Extended

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import BusyError, LinkLostError
-from hypercache.limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
+from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
 from hypercache.net.streams.multiplexer import CANCELLED, FINISHED, LOST, REFUSED
 from hypercache.wire.messages import StreamReset
 from tests.net.streams.pipe import MOST, TYPE, Producer, Side, pair, payload, resets, settle

@@ -18,7 +18,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from hypercache.limits import REPORTS_MAX_COUNT
+from hypercache.net._limits import REPORTS_MAX_COUNT
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import PortTLS

@@ -10,9 +10,9 @@ import pytest
 import pytest_twisted
 from twisted.internet.task import Clock
 
-from hypercache.limits import TLS_CHECK_SECONDS
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.reactor.file_watch import FileWatch
+from hypercache.net.tls._limits import TLS_CHECK_SECONDS
 from hypercache.net.tls.port import PortTLS, peer_identity
 from tests.certificates import CLUSTER, DAY_SECONDS, Files, TestAuthority, make_authority
 from tests.net.sockets import Sockets, until

@@ -11,8 +11,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from hypercache.limits import TLS_SESSION_SECONDS
 from hypercache.net.auth.handshake import CertificateIdentity
+from hypercache.net.tls._limits import TLS_SESSION_SECONDS
 from hypercache.net.tls.port import PortTLS, peer_identity
 from tests.certificates import CLUSTER, DAY_SECONDS, TestAuthority
 from tests.net.tls.remotes import Near, One

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from hypercache.config import TLSSettings
 from hypercache.errors import ConfigurationError
-from hypercache.limits import TLS_FILE_MAX_BYTES
+from hypercache.net.tls._limits import TLS_FILE_MAX_BYTES
 from hypercache.net.tls.port import PortTLS, port_tls
 from tests.certificates import DAY_SECONDS, Files, TestAuthority
 from tests.net.tls.remotes import logged

@@ -15,8 +15,10 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS, TLS_HANDSHAKE_SECONDS, TLS_WRITE_BYTES
+from hypercache.limits import REPORTS_SECONDS, TLS_WRITE_BYTES
+from hypercache.net._limits import REPORTS_MAX_COUNT
 from hypercache.net.tls import transport
+from hypercache.net.tls._limits import TLS_HANDSHAKE_SECONDS
 from hypercache.net.tls.port import PortTLS
 from tests.certificates import TestAuthority
 from tests.net.peers.stubs import peer_factory

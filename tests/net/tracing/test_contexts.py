@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.limits import TRACE_MAX_HOPS, TRACEPARENT_MAX_BYTES
 from hypercache.wire import ErrorCode, Extension
+from hypercache.wire._limits import TRACE_MAX_HOPS, TRACEPARENT_MAX_BYTES
 from hypercache.wire.extension import Trace, TraceLoopError, decode_extended, encode_extension
 from hypercache.wire.tracing import (
     TraceParent,

@@ -13,7 +13,7 @@ from twisted.internet.task import Clock
 
 from hypercache.config import TracingSettings
 from hypercache.errors import ConfigurationError
-from hypercache.limits import TRACE_FLUSH_SECONDS, TRACE_SPANS_MAX_COUNT
+from hypercache.net._limits import TRACE_FLUSH_SECONDS, TRACE_SPANS_MAX_COUNT
 from hypercache.net.tracing import Span, make_exporter
 from hypercache.wire.extension import Trace
 from hypercache.wire.tracing import parse_traceparent, root

@@ -16,10 +16,10 @@ from twisted.python.failure import Failure
 
 from hypercache.config import TracingSettings
 from hypercache.errors import RequestError
-from hypercache.limits import TRACE_MAX_HOPS
 from hypercache.net.tracing import Span, Tracer, current_trace, make_exporter, mark_traced
 from hypercache.net.tracing.marking import handling
 from hypercache.wire import ErrorCode, Extension, Operation, Status
+from hypercache.wire._limits import TRACE_MAX_HOPS
 from hypercache.wire.extension import Trace, TraceLoopError
 from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse
 from hypercache.wire.tracing import label, parent_span_id, span_id, trace_id

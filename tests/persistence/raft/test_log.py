@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from hypercache.cli.frames import inspect
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, StorageError
-from hypercache.limits import RAFT_RECORD_BYTES
+from hypercache.persistence._limits import RAFT_RECORD_BYTES
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.raft.log import open_raft_storage
 from hypercache.persistence.segments import segment_numbers

@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, LogDamagedError
-from hypercache.limits import HEADER_BYTES, PERSIST_BATCH_BYTES, PERSIST_PART_BYTES, PERSIST_WHOLE_BYTES
+from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
 from hypercache.persistence.segments import segment_name
 from hypercache.persistence.stores import recovery as store_recovery
+from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import StoreSegments
 from hypercache.store import Store

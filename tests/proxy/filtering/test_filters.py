@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.limits import FILTER_AGE_SECONDS, FILTER_BEAT_SECONDS, FILTER_LEVELS_MAX_COUNT
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.proxy.filtering._limits import FILTER_AGE_SECONDS, FILTER_BEAT_SECONDS
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
@@ -19,6 +19,7 @@ from hypercache.replication.ring_view import RingView
 from hypercache.ring import RingMember, SlotTable, View
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace
+from hypercache.store._limits import FILTER_LEVELS_MAX_COUNT
 from hypercache.store.cuckoo import CuckooTable
 from hypercache.store.filter_pages import AGAIN, DELTA, WHOLE, is_first
 from hypercache.wire import Capability, NodeType

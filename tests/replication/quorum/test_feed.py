@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from hypercache.changes.outbox import COPIED
-from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_BATCH_COUNT, QUORUM_WINDOW_COUNT
+from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_WINDOW_COUNT
+from hypercache.replication.quorum._limits import QUORUM_BATCH_COUNT
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch, Phase
 from hypercache.replication.quorum.model.views import Acting

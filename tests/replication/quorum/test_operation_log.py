@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.core import COMPILED
-from hypercache.limits import HASH_LINGER_SECONDS, MIB
+from hypercache.limits import MIB
 from hypercache.replication.quorum.feed import QuorumFeed
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.resp.replies import OK, bulk
+from hypercache.store._limits import HASH_LINGER_SECONDS
 from hypercache.values.expiring_hashes import LingeringHash, expire_at
 from hypercache.wire.messages import QuorumCompare, QuorumWrite
 from tests.raft_stores.test_large_values import SMALL_CHANGES, fill, peak_bytes

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hypercache.cluster_state.commands import SetWeight
-from hypercache.limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS, QUORUM_STUCK_LEASES_COUNT
+from hypercache.replication.quorum._limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS, QUORUM_STUCK_LEASES_COUNT
 from tests.replication.quorum.quorums import LEASE_SECONDS, QuorumGroup
 
 if TYPE_CHECKING:

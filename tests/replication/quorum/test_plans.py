@@ -8,7 +8,8 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hypercache import core
-from hypercache.limits import QUORUM_TICK_SECONDS, QUORUM_WINDOW_COUNT
+from hypercache.limits import QUORUM_WINDOW_COUNT
+from hypercache.replication.quorum._limits import QUORUM_TICK_SECONDS
 from hypercache.replication.quorum.group_writer import GroupWriter
 from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.manager import QuorumStores

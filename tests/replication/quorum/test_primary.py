@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import QUORUM_COMPARE_COUNT, QUORUM_TICK_SECONDS
+from hypercache.replication.quorum._limits import QUORUM_COMPARE_COUNT, QUORUM_TICK_SECONDS
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.model.views import Acting, SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary

@@ -14,9 +14,9 @@ from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import JOINT_ANSWERS_SECONDS
 from hypercache.net.peers import fast_path
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.replication.stream._limits import JOINT_ANSWERS_SECONDS
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.store import Keyspace

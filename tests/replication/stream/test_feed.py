@@ -11,13 +11,9 @@ from hypercache.changes.dispatcher import Changes
 from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import RECORD, TOMBSTONE
-from hypercache.limits import (
-    DELTA_VALUE_MIN_BYTES,
-    REPLICATION_PUT_OFF_MAX_COUNT,
-    REPLICATION_SLICE_COUNT,
-    TRANSFER_PART_BYTES,
-)
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
 from hypercache.replication.full_mesh import FullMesh
+from hypercache.replication.stream._limits import REPLICATION_PUT_OFF_MAX_COUNT, REPLICATION_SLICE_COUNT
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import FLUSH_COMMAND, Feed
 from hypercache.replication.stream.recipient import NullRecipient

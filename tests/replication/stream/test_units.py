@@ -9,9 +9,10 @@ import pytest
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.cluster.nodes.members import CAPABILITIES
-from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS, HANDOVER_MAX_SECONDS
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS
 from hypercache.net.peers import fast_path
 from hypercache.raft_stores.command_replay import Replayer
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.roles.process.step_down import deliver_bulk

@@ -7,8 +7,8 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.stream.backfill import Backfill
+from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.sync.diff import compare, keys_of, known_records, summary, wanted_records
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.slots import slot_of

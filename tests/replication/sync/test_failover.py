@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.limits import HANDOVER_MAX_SECONDS
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of

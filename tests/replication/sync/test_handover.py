@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import FORWARD_RETRY_MAX_SECONDS, HANDOVER_MAX_SECONDS
+from hypercache.limits import FORWARD_RETRY_MAX_SECONDS
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
 from tests.cluster.nodes import GivenRing

@@ -8,7 +8,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_MIN_SECONDS, ANTI_ENTROPY_SLICE_COUNT
+from hypercache.replication.sync._limits import (
+    ANTI_ENTROPY_REST_MAX_SECONDS,
+    ANTI_ENTROPY_REST_MIN_SECONDS,
+    ANTI_ENTROPY_SLICE_COUNT,
+)
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.store import Store

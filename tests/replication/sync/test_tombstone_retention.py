@@ -13,7 +13,7 @@ from hypercache.changes.apply import DONE, RETRY_LATER
 from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import make_stamp
 from hypercache.cluster_state.state import ControlState
-from hypercache.limits import NON_MEMBER_WAIT_SECONDS
+from hypercache.replication.stream._limits import NON_MEMBER_WAIT_SECONDS
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 

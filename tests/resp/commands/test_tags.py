@@ -8,7 +8,7 @@ import random
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.limits import INVALIDATION_STEP_COUNT
+from hypercache.resp.execution._limits import INVALIDATION_STEP_COUNT
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.execution.tag_invalidation import Invalidation, invalidate_slice
 from hypercache.resp.reply_scanner import elements, text_of

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import REPLIES_PER_READ_MAX_BYTES, UNAUTHENTICATED_BULK_MAX_BYTES
+from hypercache.resp._limits import UNAUTHENTICATED_BULK_MAX_BYTES
+from hypercache.resp.execution._limits import REPLIES_PER_READ_MAX_BYTES
 from tests.resp.exchange import EngineClient, request
 
 NOAUTH = b"-NOAUTH Authentication required.\r\n"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from hypercache.limits import RAFT_COMMAND_MAX_BYTES
+from hypercache.raft_stores._limits import RAFT_COMMAND_MAX_BYTES
 from hypercache.resp.replies import OK
 from tests.net.tracing.recording import TRACEPARENT, RecordingTracer
 from tests.raft_stores.raft_log import RaftNode

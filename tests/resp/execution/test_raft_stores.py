@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import CommandError
-from hypercache.limits import REPLIES_PER_READ_MAX_BYTES
+from hypercache.resp.execution._limits import REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.replies import OK
 from tests.resp.exchange import EngineClient, request
 

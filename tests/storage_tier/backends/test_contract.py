@@ -16,9 +16,9 @@ from zope.interface.verify import verifyObject
 from hypercache.config import load_settings
 from hypercache.errors import BackendRefusedError, BackendUnavailableError, ConfigurationError
 from hypercache.interfaces import IStorageBackend, IStorageBackendFactory
-from hypercache.limits import STORAGE_PART_BYTES
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
+from hypercache.storage_tier.backends._limits import STORAGE_PART_BYTES
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.values import Encoded
 from tests.conftest import free_port

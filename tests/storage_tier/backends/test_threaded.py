@@ -11,13 +11,9 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
-from hypercache.limits import (
-    STORAGE_FETCH_MAX_COUNT,
-    STORAGE_FETCHES_MAX_COUNT,
-    STORAGE_WRITES_MAX_BYTES,
-    STORAGE_WRITES_MAX_COUNT,
-)
 from hypercache.storage_tier import StoredRecord
+from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT
+from hypercache.storage_tier.backends._limits import STORAGE_WRITES_MAX_BYTES, STORAGE_WRITES_MAX_COUNT
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 
 if TYPE_CHECKING:

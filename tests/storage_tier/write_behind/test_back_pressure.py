@@ -7,11 +7,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.errors import BackendUnavailableError
-from hypercache.limits import STORAGE_WAITING_MAX_BYTES, STORAGE_WAITING_MAX_COUNT, STORAGE_WAITING_MAX_SECONDS
 from hypercache.resp.execution.local_run import NOT_YET
 from hypercache.resp.replies import OK, error
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
+from hypercache.storage_tier.write_behind._limits import (
+    STORAGE_WAITING_MAX_BYTES,
+    STORAGE_WAITING_MAX_COUNT,
+    STORAGE_WAITING_MAX_SECONDS,
+)
 from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from hypercache.storage_tier.write_behind.service import NOT_DURABLE, REFUSED
 from tests.storage_tier.nodes import NOW_MS, StorageNode, ThreadlessReactor

@@ -9,10 +9,10 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
 from hypercache.errors import BackendUnavailableError, LinkLostError
-from hypercache.limits import STORAGE_WARM_UP_COUNT
 from hypercache.resp.replies import OK
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
+from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.read_through import UNREADABLE
 from tests.storage_tier.nodes import NOW_MS, StorageNode, ThreadlessReactor
 from tests.storage_tier.tier_nodes import TierNode

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.errors import BackendUnavailableError
-from hypercache.limits import STORAGE_LONG_MIN_SECONDS
 from hypercache.raft_stores.applier import Applier
+from hypercache.storage_tier.write_behind._limits import STORAGE_LONG_MIN_SECONDS
 from hypercache.values import decoded, encoded
 from tests.json_documents.clients import JSONClient
 from tests.storage_tier.nodes import COMMANDS, NOW_MS, Node, StorageNode, ThreadlessReactor

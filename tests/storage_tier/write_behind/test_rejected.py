@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from twisted.internet.task import Clock
 
-from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS
+from hypercache.storage_tier.write_behind._limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS
 from hypercache.storage_tier.write_behind.rejected import RejectedChanges
 
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
-from hypercache.limits import STORAGE_REFUSED_SECONDS
+from hypercache.storage_tier.write_behind._limits import STORAGE_REFUSED_SECONDS
 from hypercache.storage_tier.write_behind.service import NOT_DURABLE
 from tests.storage_tier.nodes import NOW_MS, Node, StorageNode, ThreadlessReactor
 

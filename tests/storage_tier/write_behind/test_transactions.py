@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import BackendRefusedError
-from hypercache.limits import STORAGE_LONG_MIN_SECONDS
+from hypercache.storage_tier.write_behind._limits import STORAGE_LONG_MIN_SECONDS
 from hypercache.values import decoded
 from tests.storage_tier.nodes import Node, StorageNode, ThreadlessReactor
 from tests.storage_tier.tier_nodes import TierNode

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import IMPORT_LARGE_KEY_BYTES, MIB
+from hypercache.limits import MIB
+from hypercache.transfer._limits import IMPORT_LARGE_KEY_BYTES
 from hypercache.transfer.notifications.budget import ReadBudget
 
 

@@ -9,7 +9,8 @@ from typing import Final
 
 import msgspec
 
-from hypercache.limits import LEASE_GRANTS_WAITING_MAX_COUNT, LEASE_SECONDS
+from hypercache.limits import LEASE_SECONDS
+from hypercache.replication.quorum._limits import LEASE_GRANTS_WAITING_MAX_COUNT
 
 MARGIN: Final = 1.1
 """A new primary waits this multiple of the lease duration, to allow for different clock rates."""

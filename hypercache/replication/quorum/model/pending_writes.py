@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hypercache.limits import QUORUM_KEYS_MAX_COUNT, QUORUM_WAITERS_MAX_COUNT
+from hypercache.replication.quorum._limits import QUORUM_KEYS_MAX_COUNT, QUORUM_WAITERS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping

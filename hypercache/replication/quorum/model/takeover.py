@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.limits import TAKEOVER_RETRY_SECONDS
+from hypercache.replication.quorum._limits import TAKEOVER_RETRY_SECONDS
 from hypercache.replication.quorum.model.pending_writes import SlotQuorum, is_majority
 
 if TYPE_CHECKING:

@@ -13,7 +13,8 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
+from hypercache.limits import DUMP_PAGE_BYTES
+from hypercache.resp._limits import FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT
-from hypercache.limits import BACKUP_IDLE_SECONDS, BACKUP_RENEW_SECONDS, TRANSFER_BATCH_BYTES
+from hypercache.limits import BACKUP_IDLE_SECONDS, TRANSFER_BATCH_BYTES
+from hypercache.resp._limits import BACKUP_RENEW_SECONDS
 from hypercache.resp.arguments import SYNTAX_ERROR
 from hypercache.resp.commands.cluster import shard_queries as queries
 from hypercache.resp.execution.call import call

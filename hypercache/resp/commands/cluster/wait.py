@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT
-from hypercache.limits import WAIT_REPEATED_RESPONSE_SECONDS, WAIT_RESPONSE_SECONDS
+from hypercache.limits import WAIT_RESPONSE_SECONDS
+from hypercache.resp._limits import WAIT_REPEATED_RESPONSE_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.metadata.traits import ALLOW_SCRIPT, WAITS
 from hypercache.resp.replies import ONE, ZERO, error, integer

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import SHARE_KEYS_COUNT
+from hypercache.resp._limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random

@@ -13,7 +13,8 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC
-from hypercache.limits import TRANSACTION_MAX_BYTES, request_size
+from hypercache.limits import request_size
+from hypercache.resp._limits import TRANSACTION_MAX_BYTES
 from hypercache.resp.execution.atomicity import selected_by
 from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_primary_of, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform

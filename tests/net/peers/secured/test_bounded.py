@@ -14,9 +14,10 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from hypercache.limits import MIB, PENDING_ANSWERS_MAX_COUNT, STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
+from hypercache.limits import MIB, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.peers.protocol import PeerLink
+from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
 from hypercache.wire import Capability, Extension, encode_extended
 from hypercache.wire.compression import Codec
 from hypercache.wire.events import Extended

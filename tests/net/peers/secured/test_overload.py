@@ -19,7 +19,8 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.task import deferLater
 
-from hypercache.limits import KIB, MIB, STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
+from hypercache.limits import KIB, MIB
+from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
 from hypercache.wire import Extension, Operation
 from hypercache.wire.compression import Codec
 from hypercache.wire.extension import COMPRESSED, CORRELATED, Trace

@@ -10,9 +10,9 @@ import pytest_twisted
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
-from hypercache.limits import RENEWAL_SECONDS
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.keyfile import add_key
+from hypercache.net.peers._limits import RENEWAL_SECONDS
 from hypercache.wire.messages import AuthResult
 from tests.certificates import CLUSTER, TestAuthority
 from tests.net.peers.secured.manual_peer import approach

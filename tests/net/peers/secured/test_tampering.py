@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import FRAME_TIMEOUT_SECONDS, FRAME_TIMEOUT_SECONDS_PER_MIB, MIB
+from hypercache.limits import FRAME_TIMEOUT_SECONDS, MIB
+from hypercache.net._limits import FRAME_TIMEOUT_SECONDS_PER_MIB
 from hypercache.wire import encode_extended
 from hypercache.wire.extension import Extension
 from hypercache.wire.messages import GenericError, Goodbye, Heartbeat, KeepAlive, ReplicateData, ReplicateResponse

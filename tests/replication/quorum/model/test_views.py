@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypercache.limits import LEASE_GRANTS_WAITING_MAX_COUNT
+from hypercache.replication.quorum._limits import LEASE_GRANTS_WAITING_MAX_COUNT
 from hypercache.replication.quorum.model.leases import MARGIN, Grants, Lease, successor_wait
 from hypercache.replication.quorum.model.views import Acting, SlotViews
 

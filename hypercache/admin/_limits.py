@@ -1,0 +1,27 @@
+"""The limits that only `hypercache.admin` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB
+
+# Admin port
+
+# How long the admin port waits for another member's report.
+INSPECT_TIMEOUT_SECONDS: Final = 2.0
+# The traffic history of a member covers 10 minutes.
+TRAFFIC_INTERVALS_COUNT: Final = 300
+# The thresholds at which the cluster's health is degraded.
+HEALTH_CLOCK_OFFSET_SECONDS: Final = 1.0
+HEALTH_EXPIRY_SECONDS: Final = 14 * 86_400.0
+HEALTH_MEMORY_SHARE: Final = 0.95
+# A reason not to serve that ends by itself, as after a stall or during an election, is only a notice for this long.
+HEALTH_REASON_SECONDS: Final = 3.0
+# A longer request body closes its connection to the admin port.
+ADMIN_BODY_MAX_BYTES: Final = 64 * KIB
+
+# hypercache doctor
+
+DOCTOR_DISK_FREE_SHARE: Final = 0.1
+# The rest is for connections, buffers, fragmentation and Python itself.
+DOCTOR_MAXMEMORY_SHARE: Final = 0.75
+DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0

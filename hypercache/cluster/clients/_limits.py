@@ -1,0 +1,27 @@
+"""The limits that only `hypercache.cluster.clients` uses."""
+
+from typing import Final
+
+# Control plane
+
+# A reply waits at most this long for a live member that does not catch up. The check for silent members runs this often.
+BARRIER_MAX_SECONDS: Final = 3.0
+BARRIER_CHECK_SECONDS: Final = 0.05
+# How long a command or reply waits for another member to confirm pub/sub messages. After that, later ones may overtake them.
+PUBLISH_ORDER_MAX_SECONDS: Final = 1.0
+# After this many subscription changes, a member requests waivers. Each early revocation doubles the number, up to the maximum.
+WAIVER_CHANGES_MIN_COUNT: Final = 64
+WAIVER_CHANGES_MAX_COUNT: Final = 16_384
+# How long commands wait for the end of a revoked waiver. After that they run, and may count too few or too many subscribers.
+WAIVER_END_MAX_SECONDS: Final = 0.25
+# Waived subscription changes are sent after this time, or when there are this many.
+WAIVED_CHANGES_SECONDS: Final = 0.1
+WAIVED_CHANGES_MAX_COUNT: Final = 1024
+# How long a node tries to record a store's use, and then how long it does not try. Commands meanwhile run on the sharded store.
+SHARDING_REQUEST_SECONDS: Final = 10.0
+SHARDING_RETRY_SECONDS: Final = 0.25
+
+# Sentinel
+
+# The reply to SENTINEL REPLICAS waits at most this long for the other nodes to record the referral.
+SENTINEL_REFERRAL_WAIT_SECONDS: Final = 0.05

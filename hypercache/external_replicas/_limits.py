@@ -1,0 +1,7 @@
+"""The limits that only `hypercache.external_replicas` uses."""
+
+from typing import Final
+
+# How long a gateway tries to open the feeds, and how long it keeps those of a replica that is disconnected or silent.
+REPLICA_OPEN_SECONDS: Final = 10.0
+REPLICA_TIMEOUT_SECONDS: Final = 60.0

@@ -1,0 +1,48 @@
+"""The limits that only `hypercache.net` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB
+
+# Wire protocol (wire-protocol.md, section 2)
+
+FRAME_TIMEOUT_SECONDS_PER_MIB: Final = 1.0
+
+# Client port (the same values as Redis, if Redis has the limit)
+
+# A client that reads as fast as the node writes gets this much at a time; other clients are served in between.
+OUTPUT_TURN_BYTES: Final = 2 * MIB
+OUTPUT_TURN_PAUSE_SECONDS: Final = 0.0005
+# How long a node waits for another one to release the default port for Redis Cluster clients; then it fails to start.
+PORT_RELEASE_SECONDS: Final = 10.0
+
+READ_CHUNK_BYTES: Final = 32 * KIB
+# Clients over the limit that have not read their error reply yet.
+REFUSED_CLIENTS_MAX_COUNT: Final = 16
+
+# Peer links and replication
+
+CREDENTIALS_MAX_COUNT: Final = 100_000
+CREDENTIALS_FILE_MAX_BYTES: Final = 64 * MIB
+REPORTS_MAX_COUNT: Final = 100
+FOREIGN_REPORTS_SECONDS: Final = 60.0
+# Minimum interval between log lines about an ongoing outage: with a new reason, and with the same reason.
+OUTAGE_CHANGED_SECONDS: Final = 10.0
+OUTAGE_REPEATED_SECONDS: Final = 300.0
+
+PERIODIC_TASK_REPORT_SECONDS: Final = 60.0
+CERTIFICATE_BACKDATE_SECONDS: Final = 3600.0
+INFLATED_BATCH_BYTES: Final = 1 * MIB
+# A node becomes idle after this long without activity.
+REST_AFTER_SECONDS: Final = 2.0
+
+# Tracing
+
+TRACE_SPANS_MAX_COUNT: Final = 2048
+TRACE_BATCH_MAX_COUNT: Final = 512
+TRACE_FLUSH_SECONDS: Final = 5.0
+
+# Start and shutdown
+
+# The event loop gives up after this many consecutive iterations that raise.
+LOOP_FAILURES_MAX_COUNT: Final = 10

@@ -1,0 +1,20 @@
+"""The limits that only `hypercache.net.peers` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB
+
+RENEWAL_SECONDS: Final = 10.0
+REQUEST_RETRY_FIRST_SECONDS: Final = 0.05
+REQUEST_RETRY_MAX_SECONDS: Final = 2.0
+STREAM_TURN_BYTES: Final = 64 * KIB
+# Above this size, a message is fragmented even if it fits into a frame.
+TRANSFER_MIN_BYTES: Final = 16 * MIB
+# The text of a HandlerError is cut to this length, which fits into the smallest frame.
+HANDLER_ERROR_MAX_BYTES: Final = 900
+
+LINK_LINGER_SECONDS: Final = 5.0
+PEER_OUTPUT_MAX_BYTES: Final = 256 * MIB
+# How long the primary may refer to a value that a replica has forwarded and kept, and how much a replica keeps per link.
+KEPT_COMMANDS_SECONDS: Final = 0.05
+KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB

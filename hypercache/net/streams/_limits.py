@@ -1,0 +1,16 @@
+"""The limits that only `hypercache.net.streams` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB, TRANSFER_MAX_BYTES
+
+STREAM_WINDOW_COUNT: Final = 100
+STREAM_WINDOW_BYTES: Final = 4 * MIB
+STREAM_OUTBOX_MAX_COUNT: Final = 100
+STREAM_SHARE_BYTES: Final = 16 * KIB
+STREAMS_HELD_MAX_BYTES: Final = 256 * MIB
+# Fragmentation: concurrent transfers per link, and the memory of all incoming transfers.
+TRANSFERS_MAX_COUNT: Final = 4
+TRANSFERS_HELD_MAX_BYTES: Final = 2 * TRANSFER_MAX_BYTES
+# Fragmented messages of applications and plug-ins that wait to be sent on one link. A single one may be larger.
+CUSTOM_TRANSFERS_QUEUED_MAX_BYTES: Final = 1024 * MIB

@@ -1,0 +1,20 @@
+"""The limits that only `hypercache.persistence.stores` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB
+
+# Bytes encoded at a time, and the size of a snapshot's batches. A batch of the log has all changes that are waiting.
+PERSIST_BATCH_BYTES: Final = 1 * MIB
+# A record is one frame, however long its key is.
+PERSIST_RECORD_MAX_BYTES: Final = 2048 * MIB
+PERSIST_READ_BYTES: Final = 256 * KIB
+# The compiled core loads batches up to this size in one call; larger ones are read record by record.
+PERSIST_WHOLE_BYTES: Final = 4 * MIB
+
+PERSIST_SYNC_SECONDS: Final = 1.0
+PERSIST_RETRY_SECONDS: Final = 1.0
+PERSIST_SNAPSHOT_SYNC_BYTES: Final = 8 * MIB
+# A snapshot is encoded in slices of this length, with this pause between them.
+PERSIST_SLICE_SECONDS: Final = 0.001
+PERSIST_REST_SECONDS: Final = 0.002

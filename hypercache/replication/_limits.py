@@ -1,0 +1,17 @@
+"""The limits that only `hypercache.replication` uses."""
+
+from typing import Final
+
+# How long a reply that is synced to disk also waits for a replica, while large changes are in transit.
+BULK_WAIT_SECONDS: Final = 60.0
+# A node keeps the positions of a WAIT for its next query for this long, and for this many WAITs. Beyond that it captures new ones.
+WAIT_CAPTURE_SECONDS: Final = 10.0
+WAIT_CAPTURES_MAX_COUNT: Final = 4096
+# The failures that a node remembers. A repeated WAIT that needs an older one gets UNKNOWN.
+WAIT_FAILURES_MAX_COUNT: Final = 256
+# Remote eviction for a full replica: keys per event-loop iteration, and pending evictions per member and store.
+REMOTE_EVICTION_SLICE_COUNT: Final = 64
+REMOTE_EVICTION_MAX_COUNT: Final = 4096
+
+ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
+HANDOVER_MAX_SECONDS: Final = 3.0

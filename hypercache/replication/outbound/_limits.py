@@ -1,0 +1,14 @@
+"""The limits that only `hypercache.replication.outbound` uses."""
+
+from typing import Final
+
+from hypercache.limits import MIB
+
+# While the subscriber is not ready, a unit is cut at this many keys, which take a few milliseconds to encode.
+FEED_UNIT_KEYS_COUNT: Final = 8192
+FEED_PAGE_BYTES: Final = MIB
+# A poll waits this long for a change. A subscriber gives up after the silence, and a feed after the lease.
+FEED_POLL_SECONDS: Final = 1.0
+FEED_SILENCE_SECONDS: Final = 30.0
+FEED_LEASE_SECONDS: Final = 60.0
+FEED_CONFIRM_SECONDS: Final = 30.0

@@ -1,0 +1,26 @@
+"""The limits that only `hypercache.replication.stream` uses."""
+
+from typing import Final
+
+from hypercache.limits import MIB
+
+# A batched acknowledgement waits at most this long for other traffic to carry it.
+JOINT_ANSWERS_SECONDS: Final = 0.02
+# Changes are sent before this many scripts per second, and in a burst. Further scripts leave them to the send of each millisecond.
+SCRIPT_SENDS_PER_SECOND: Final = 500
+SCRIPT_SENDS_BURST_COUNT: Final = 200
+REPLICATION_SLICE_COUNT: Final = 512
+REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
+# If at least this many keys are queued, their records are sent in batches of up to this many records.
+REPLICATION_RUN_MIN_COUNT: Final = 2
+REPLICATION_RUN_COUNT: Final = 128
+# Beyond this many parts of a unit, a replica that is catching up or runs an earlier release gets the changes singly.
+UNIT_PARTS_MAX_COUNT: Final = 8192
+# How often a replica may refuse a unit of several stores before they are sent singly.
+UNIT_REFUSALS_MAX_COUNT: Final = 4
+
+UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
+"""Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
+
+# How long a non-member's changes to other nodes' slots wait for ReportAnySlot. It outlasts an election.
+NON_MEMBER_WAIT_SECONDS: Final = 5.0

@@ -1,0 +1,43 @@
+"""The limits that only `hypercache.replication.sync` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB
+
+# Records that anti-entropy writes or sends per slice (four that it only examines count as one), and the pause between slices.
+ANTI_ENTROPY_SLICE_COUNT: Final = 256
+ANTI_ENTROPY_REST_MIN_SECONDS: Final = 0.0005
+ANTI_ENTROPY_REST_MAX_SECONDS: Final = 0.01
+# One digest request: its digests and approximate records. Concurrent pulls from one peer, and served to one peer. Slots per pull,
+# chosen to bring about this many records. A message of records always fits into a small frame.
+ANTI_ENTROPY_DIGESTS_COUNT: Final = 128
+ANTI_ENTROPY_DIGESTS_RECORDS_COUNT: Final = 2048
+ANTI_ENTROPY_PULLS_COUNT: Final = 8
+ANTI_ENTROPY_SERVED_MAX_COUNT: Final = 64
+ANTI_ENTROPY_SLOTS_FIRST_COUNT: Final = 8
+ANTI_ENTROPY_SLOTS_COUNT: Final = 64
+ANTI_ENTROPY_PULL_RECORDS_COUNT: Final = 512
+ANTI_ENTROPY_MESSAGE_BYTES: Final = 48 * KIB
+ANTI_ENTROPY_WANTED_MAX_COUNT: Final = 65_536
+ANTI_ENTROPY_DIFFERING_MAX_COUNT: Final = 256
+
+ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
+HANDOVER_RETRY_SECONDS: Final = 0.02
+# After a primary has failed: the timeout of one request between its replicas, and how long one tries to send another what it lacks.
+FAILOVER_MAX_SECONDS: Final = 3.0
+FAILOVER_SUPPLY_SECONDS: Final = 1.0
+# How often background repair checks for due work, and its pause between two steps.
+REPAIR_LOOK_SECONDS: Final = 0.25
+REPAIR_TICK_SECONDS: Final = 0.025
+REPAIR_RECORDS_COUNT: Final = 1024
+# Slots that one tick compares individually. Each takes time even if it is empty.
+REPAIR_SINGLE_SLOTS_COUNT: Final = 256
+# Slots that share one digest, if at most `REPAIR_RECORDS_COUNT` records in them have changed.
+REPAIR_JOINT_SLOTS_COUNT: Final = 1024
+
+REPAIR_DOUBT_SECONDS: Final = 1.0
+REPAIR_SUSPECTS_MAX_COUNT: Final = 65_536
+REPAIR_STRIKES_COUNT: Final = 8
+
+# After a ring change or a sync, a node waits this long to report that it has no former slots. It exceeds PLAN_REPORT_SECONDS.
+FORMER_SLOTS_SECONDS: Final = 5.0

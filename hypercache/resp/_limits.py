@@ -1,0 +1,57 @@
+"""The limits that only `hypercache.resp` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB
+
+# Client port (the same values as Redis, if Redis has the limit)
+
+INLINE_MAX_BYTES: Final = 64 * KIB
+GLOB_PATTERN_MAX_BYTES: Final = 64 * KIB
+ARGUMENTS_MAX_COUNT: Final = (1 << 31) - 1
+UNAUTHENTICATED_ARGUMENTS_MAX_COUNT: Final = 1024
+UNAUTHENTICATED_BULK_MAX_BYTES: Final = 16 * KIB
+# An asynchronous plug-in command is cancelled after this long, unless it declares another timeout.
+ASYNC_COMMAND_TIMEOUT_SECONDS: Final = 30.0
+
+# Hot keys
+
+# HOTKEYS keeps this many keys per metric; at twice the number it forgets the colder half. It truncates longer keys.
+HOTKEYS_CANDIDATES_COUNT: Final = 2048
+HOTKEYS_KEY_MAX_BYTES: Final = 1024
+
+# WAIT and transactions
+
+WAIT_REPEATED_RESPONSE_SECONDS: Final = 1.0
+# The arguments of all commands between MULTI and EXEC, except for the largest command.
+TRANSACTION_MAX_BYTES: Final = 256 * MIB
+
+# Commands on all nodes
+
+# Approximate number of keys per page when a node lists its share of a store.
+SHARE_KEYS_COUNT: Final = 1000
+FLUSH_AHEAD_MAX_SECONDS: Final = 86_400.0
+
+# Client-side caching
+
+# Keys that a node tracks for all clients with client-side caching (``tracking-table-max-keys``).
+TRACKED_KEYS_MAX_COUNT: Final = 1_000_000
+
+# Sentinel
+
+# The master names, besides the configured ones, for which a node publishes +switch-master. The least recently used is dropped.
+SENTINEL_ALIASES_MAX_COUNT: Final = 64
+# A node notifies the others of a name that its clients use at most this often.
+SENTINEL_SHARE_SECONDS: Final = 10.0
+# After SENTINEL REPLICAS, new connections from the client's host are shown the actual role for this long. Beyond the maximum count,
+# the oldest referral is dropped.
+SENTINEL_REFERRAL_SECONDS: Final = 3.0
+SENTINEL_REFERRALS_MAX_COUNT: Final = 4096
+
+# Import, backup and restore
+
+# A node holds snapshots for this many backups, and refuses more.
+BACKUPS_MAX_COUNT: Final = 8
+# The client's node renews the snapshots until the client disconnects or is idle. Without renewal, a node releases them.
+BACKUP_RENEW_SECONDS: Final = 1.0
+BACKUP_LEASE_SECONDS: Final = 30.0

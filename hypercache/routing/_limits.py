@@ -1,0 +1,33 @@
+"""The limits that only `hypercache.routing` uses."""
+
+from typing import Final
+
+from hypercache.limits import MIB
+
+# A forwarded command that has waited for capacity at its target is sent again at most this often.
+FORWARD_WAITS_MAX_COUNT: Final = 64
+# The messages with such commands that are in flight again, per target and store. The others wait at their sender.
+FORWARD_REPEATS_MAX_COUNT: Final = 16
+# Commands in flight to a node that has left the ring view fail once it has been silent for this long.
+FORWARD_ABANDON_SECONDS: Final = 0.25
+
+FORWARD_RETRY_FIRST_SECONDS: Final = 0.01
+# The commands of this many clients are retried at a time, with this pause in between.
+FORWARD_RETRY_SLICE_COUNT: Final = 128
+FORWARD_RETRY_PAUSE_SECONDS: Final = 0.001
+# Clients are not redirected for this long after a ring change: a node with the old ring would redirect them back.
+REDIRECT_DELAY_SECONDS: Final = 1.0
+
+EMPTYING_SLICE_COUNT: Final = 512
+# Bytes in flight of the forwarded commands that are larger than a batch. A single command may exceed the limit.
+FORWARD_LONG_MAX_BYTES: Final = 1024 * MIB
+# The memory of the forwarded commands that wait at their sender, and the overhead of each. Further commands get BUSY.
+FORWARD_QUEUED_MAX_BYTES: Final = 1024 * MIB
+FORWARD_QUEUED_COMMAND_BYTES: Final = 300
+
+# How long cross-slot commands wait after a restart for the node to learn which stores are unsharded.
+OUTDATED_STATE_SECONDS: Final = 3.0
+
+# Standby clusters (docs/internals/standby.md)
+
+REMOTE_COMMAND_SECONDS: Final = 60.0  # how much longer than usual a proxy waits for the reply to HYPERCACHE.REMOTE

@@ -1,0 +1,53 @@
+"""The limits that only `hypercache.store` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB, TOMBSTONE_SETTLE_SECONDS
+
+# How long a large hash without field deadlines stays in the form that supports them.
+HASH_LINGER_SECONDS: Final = 10.0
+# From this size on, a replica applies a delta to a string in place. The table copies smaller ones on access anyway.
+PATCHED_STRING_MIN_BYTES: Final = 256 * KIB
+# The operation logs of all stores. Beyond it, maintenance trims the largest.
+OPERATION_LOGS_MAX_BYTES: Final = 32 * MIB
+
+WATCHED_MISSING_MAX_BYTES: Final = 32 * MIB
+"""Memory per store for watched keys that do not exist, about 120,000 keys. Beyond it, EXEC aborts for the oldest watches."""
+
+# A store with a storage tier remembers this many invalidated tags. All others count as invalidated at the time of the last one
+# that it dropped.
+INVALIDATED_TAGS_MAX_COUNT: Final = 10_000
+# Combined digests that a store caches while it does not change.
+JOINT_DIGESTS_MAX_COUNT: Final = 256
+# For how long the tombstones prove to a new primary that a watched key has stayed missing. Later, EXEC aborts.
+WATCH_HANDOVER_SECONDS: Final = TOMBSTONE_SETTLE_SECONDS / 2
+
+# How many `expired` events of a store a replica keeps for a primary that has not published them, and for how long.
+EXPIRY_EVENTS_MAX_COUNT: Final = 1_000_000
+EXPIRY_EVENTS_MAX_SECONDS: Final = 300.0
+# How many of them a node publishes in one step when it gains slots, and before it passes slots to a node that was no replica.
+EXPIRY_EVENTS_AT_ONCE_COUNT: Final = 10_000
+EXPIRY_EVENTS_LEAVING_COUNT: Final = 100_000
+
+EVICTION_STEPS_PER_MS_COUNT: Final = 250
+
+# Resident memory (docs/internals/memory.md)
+
+# The allocator keeps this much free memory, and tolerates as much in sparse slabs.
+FREE_MEMORY_KEPT_BYTES: Final = MIB
+# Defragmentation starts if it can free this share of the allocated memory. After a pass that gained little, it waits.
+DEFRAG_THRESHOLD_PERCENT: Final = 8
+DEFRAG_RETRY_SECONDS: Final = 15.0
+
+# Cuckoo filters
+
+FILTER_KICKS_COUNT: Final = 256
+FILTER_LEVELS_MAX_COUNT: Final = 16
+FILTER_TABLE_MAX_LOG2: Final = 24
+FILTER_PAGE_BUCKETS_COUNT: Final = 2048
+FILTER_DELTA_MAX_BUCKETS_COUNT: Final = 4096
+
+# Fill leases
+
+FILL_LEASE_TAGS_MAX_COUNT: Final = 100_000
+"""Tag invalidations that a store remembers for its fill leases. Beyond it, the oldest leases cannot fill any tagged value."""
