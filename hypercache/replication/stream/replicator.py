@@ -24,6 +24,7 @@ from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATIO
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND
+from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
@@ -168,9 +169,7 @@ class RingReplicator(Sink):
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
-        # The compiled core's plan for each store. Every member in a plan is steady until `_forget_plans`.
-        self._plans: dict[Store, Any] = {}
-        self._unplanned: dict[Store, list[int]] = {}  # the peers that need a store's changes, but are not in its plan
+        self._plans = PlanCache(ring, changes, self._peers, self.progress, self.replicas_of)
         self._sender: Any = None
         if COMPILED:
             self._sender = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
@@ -260,7 +259,7 @@ class RingReplicator(Sink):
         peer = self._peers.get(link.node_id)
         if peer is None or peer.link is not link:
             return
-        self._forget_plans()
+        self._plans.forget()
         peer.leave()
         peer.feed.unlinked()
         self.remote_eviction.forget(peer.node_id)
@@ -292,7 +291,7 @@ class RingReplicator(Sink):
 
     def poke(self) -> None:
         """Schedule a send for the end of this reactor iteration."""
-        self._forget_plans()
+        self._plans.forget()
         if self._active:
             self.changes.schedule_dispatch()
 
@@ -352,7 +351,7 @@ class RingReplicator(Sink):
             self.changes.schedule_dispatch()
             if self._collected:
                 self._send_collected(requests_acks=True)
-        planned = self._planned_members()
+        planned = self._plans.planned_members()
         for peer in self._peers.values():
             peer.request_acks(is_planned=peer.node_id in planned)
 
@@ -448,7 +447,7 @@ class RingReplicator(Sink):
         """Move the collected keys to the feeds of the members that hold their slots, except those in ``served``."""
         collected, self._collected = self._collected, []
         if collected and (not served or self.traced.traces):
-            self._forget_plans()
+            self._plans.forget()
         for store, whole, deadlines in collected:
             name, count = store.name, self.replicas_of(store)
             view = self.ring.view.of(name)
@@ -458,7 +457,7 @@ class RingReplicator(Sink):
             for targets in {**spread, **spread_deadlines}:
                 for node_id in targets:
                     if node_id not in served:
-                        self._forget_plans_with(node_id)
+                        self._plans.forget_with(node_id)
                         self._peer_of(node_id).feed.changed(name, spread.get(targets, {}), spread_deadlines.get(targets, {}))
             for peer in self._peers.values():
                 if not peer.feed.extended:
@@ -490,7 +489,7 @@ class RingReplicator(Sink):
 
     def complete_plan(self, store: Store) -> Any:
         """Return the plan with which the compiled core sends a store's changes, or None if a member needs its feed."""
-        plan, is_complete = self._plan_of(store)
+        plan, is_complete = self._plans.plan_of(store)
         return plan if is_complete else None
 
     def plan_for(self, table: Any) -> Any:
@@ -502,51 +501,9 @@ class RingReplicator(Sink):
         store = self._store_of(table)
         return self.complete_plan(store) if store is not None and self.changes.is_sole_reader(self, store) else None
 
-    def _plan_of(self, store: Store) -> tuple[Any, bool]:
-        """Return the compiled core's plan for a store's steady members, or None, and whether no other peer needs the changes."""
-        plan, peers = self._plans.get(store), self._peers
-        if plan is not None and plan.replicas == store.replicas:
-            unplanned = self._unplanned[store]
-            if not any(node_id in peers and peers[node_id].is_steady for node_id in unplanned):
-                return plan, not unplanned
-        if plan is not None:
-            self._forget_plans()
-        if store.conflict_resolver is not None:
-            return None, False
-        view, count = self.ring.view.of(store.name), self.replicas_of(store)
-        common = view.common_targets(count)
-        members = view.other_nodes() if common is None else common
-        senders = {
-            node_id: _compiled.ReplicaSender(peers[node_id], self._plans, self.progress)
-            for node_id in members
-            if node_id in peers and peers[node_id].is_steady
-        }
-        if not senders:
-            return None, False
-        plan = self._plans[store] = _compiled.ReplicationPlan(store, senders, view.targets_by(count) if common is None else None)
-        base_peers = (node_id for node_id, peer in peers.items() if not peer.feed.extended)
-        self._unplanned[store] = [*(node_id for node_id in members if node_id not in senders), *base_peers]
-        return plan, not self._unplanned[store]
-
-    def _planned_members(self) -> Container[int]:
-        """Return members that are known to be steady: those of one plan."""
-        return next(iter(self._plans.values())).senders if self._plans else ()
-
-    def _forget_plans(self) -> None:
-        """Invalidate the plans, because a member may no longer be steady. Their senders see that the old dict is empty."""
-        self.changes.plans.clear()
-        if self._plans:
-            self._plans.clear()
-            self._plans, self._unplanned = {}, {}
-
-    def _forget_plans_with(self, node_id: int) -> None:
-        """Invalidate the plans if one has a member whose feed gets work. A member that lags is in none."""
-        if any(node_id in plan.senders for plan in self._plans.values()):
-            self._forget_plans()
-
     def _poke_for(self, node_id: int) -> None:
         """Like `poke`, for work of one member's feed."""
-        self._forget_plans_with(node_id)
+        self._plans.forget_with(node_id)
         if self._active:
             self.changes.schedule_dispatch()
 
@@ -557,7 +514,7 @@ class RingReplicator(Sink):
         plan, is_complete = None, False
         is_compiled = self._sender is not None and type(table) is _compiled.Table
         if is_compiled and not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
-            plan, is_complete = self._plan_of(store)
+            plan, is_complete = self._plans.plan_of(store)
         if plan is None or not self._sender.send(plan, *_joined(self._collected), requests_acks):
             self._queue_collected()
         elif is_complete:
@@ -569,7 +526,7 @@ class RingReplicator(Sink):
         """Return the position for the next units, and the position up to which all members that are in sync have acknowledged."""
         position = self.position.last
         # Under load an older value is good enough: it only delays the trimming of the replicas' backlogs.
-        if not (self._plans and position % _SETTLE_PERIOD):
+        if not (self._plans.by_store and position % _SETTLE_PERIOD):
             live = self.ring.committed.live
             lagging = [
                 feed.window.last_confirmed
@@ -615,7 +572,7 @@ class RingReplicator(Sink):
         """Replicate a store's floor to all members."""
         self._queue_collected()
         self.position.covering = self.position.last + 1
-        self._forget_plans()
+        self._plans.forget()
         for node_id in self.ring.view.other_nodes():
             self._peer_of(node_id)
         for peer in self._peers.values():
@@ -637,7 +594,7 @@ class RingReplicator(Sink):
         now_ms = self._now_ms()
         positions = None
         retry_at_ms = 0
-        planned = self._planned_members()
+        planned = self._plans.planned_members()
         for peer in [*self._peers.values()]:
             feed = peer.feed
             if peer.link is None or (peer.node_id in planned and not feed.overflowed):
