@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from zope.interface import implementer
@@ -19,18 +20,22 @@ if TYPE_CHECKING:
 
 @implementer(IMessageHandler)
 class SchemaHandler:
-    """Responds to SchemaRequest with a precomputed response."""
+    """Responds to SchemaRequest with a response that it computes once."""
 
     message_type = SchemaRequest.TYPE
     requires_auth = True
 
     def __init__(self, schema: Schema) -> None:
-        response = SchemaResponse(json.dumps(schema.document(), separators=(",", ":")))
+        self._schema = schema
+
+    @cached_property
+    def _answer(self) -> SchemaResponse | GenericError:
+        response = SchemaResponse(json.dumps(self._schema.document(), separators=(",", ":")))
         length = len(response.encode_payload())
-        self._answer: SchemaResponse | GenericError = response
         if length > SMALL_FRAME_BYTES:
             # Peers reject a larger message of this type.
-            self._answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, SMALL_FRAME_BYTES, f"the schema is {length} bytes long")
+            return GenericError(ErrorCode.MESSAGE_TOO_LARGE, SMALL_FRAME_BYTES, f"the schema is {length} bytes long")
+        return response
 
     def handle(self, context: PeerContext, message: SchemaRequest) -> SchemaResponse | GenericError:
         """Return the schema."""

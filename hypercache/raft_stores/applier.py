@@ -113,7 +113,7 @@ class _Session:
 @cache
 def logged_commands() -> CommandTable:
     """Return the command table for log entries. It keeps no statistics, so all appliers share it."""
-    return built_in_commands().extended([run_at.at, expire_tagged, patch_, effect])
+    return built_in_commands([run_at.at, expire_tagged, patch_, effect])
 
 
 class Applier:

@@ -1,10 +1,11 @@
 """The table of the built-in commands."""
 
+from collections.abc import Iterable
 from functools import cache
 from importlib import import_module
 from typing import Final
 
-from hypercache.resp.table import CommandTable
+from hypercache.resp.table import Command, CommandTable
 
 _COMMAND_MODULES: Final = (
     "commands.server.connection",
@@ -67,9 +68,9 @@ _COMMAND_MODULES: Final = (
 """The modules that declare commands."""
 
 
-def built_in_commands() -> CommandTable:
-    """Return a new table of all built-in commands."""
-    return _declared().extended(())
+def built_in_commands(added: Iterable[Command] = ()) -> CommandTable:
+    """Return a new table of all built-in commands, and of any others (`CommandTable.extended`)."""
+    return _declared().extended(added)
 
 
 @cache

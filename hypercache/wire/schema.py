@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import Any, ClassVar, Final, Self
 
 import msgspec
@@ -220,6 +221,10 @@ class Schema:
 
     def hash(self) -> int:
         """Return a 64-bit hash that is equal for equal schemas."""
+        return self._hash
+
+    @cached_property
+    def _hash(self) -> int:
         return xxhash.xxh64_intdigest(json.dumps(self.as_data(), sort_keys=True, separators=(",", ":")).encode())
 
 

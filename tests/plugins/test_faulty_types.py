@@ -70,7 +70,7 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> set[str]:
         monkeypatch.setitem(table, key, None)  # type: ignore[misc]
         del table[key]  # type: ignore[arg-type]
     register(ValueType("note", CODE, Note, *map(faulty, FUNCTIONS, (bytes, Note, Note, len, lambda _: "raw"))))  # type: ignore[arg-type]
-    monkeypatch.setattr("hypercache.roles.wiring.client_port.built_in_commands", lambda: TABLE)
+    monkeypatch.setattr("hypercache.roles.wiring.client_port.built_in_commands", TABLE.extended)
     return names
 
 

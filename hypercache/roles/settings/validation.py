@@ -143,7 +143,7 @@ def _check_membership(settings: Settings, role: str) -> None:
 
 
 def _check_users(path: str, plugins: Plugins) -> None:
-    UsersFile(path).read(Catalogue(built_in_commands().extended(plugins.commands)))
+    UsersFile(path).read(Catalogue(built_in_commands(plugins.commands)))
 
 
 def _check_join(address: str) -> None:

@@ -59,7 +59,7 @@ _log = Logger()
 def make_client_factory(context: Environment, after_feed: Callable[[], None] | None = None) -> ClientFactory:
     """Return the client port's factory. If configured, a client certificate determines the user."""
     settings = context.settings.resp
-    table = built_in_commands().extended([*debugging(settings, context.block), *map(checked_command, context.plugins.commands)])
+    table = built_in_commands([*debugging(settings, context.block), *map(checked_command, context.plugins.commands)])
     user_of = None if settings.certificate_user == "none" else partial(user_in, by=settings.certificate_user)
     return ClientFactory(
         table, client_limits(settings), clock=context.reactor, wall=context.wall, user_of=user_of, after_feed=after_feed
