@@ -14,6 +14,7 @@ import pytest
 
 from tests.conftest import BUILD_SECONDS, program
 from tests.plugins.conftest import ROOT
+from tools.build_core import CACHE_MAX_BYTES
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,7 +25,8 @@ pytestmark = pytest.mark.ecosystem
 class Checkout:
     """A checkout with the build tool and a core that defines one number."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, cache: Path | None = None) -> None:
+        self.cache = cache or directory / "cache"
         self.core = directory / "hypercache" / "core"
         self.core.mkdir(parents=True)
         (directory / "tools").mkdir()
@@ -39,7 +41,7 @@ class Checkout:
         command = [sys.executable, str(self.tool), *options]
         return subprocess.run(
             command,
-            env={**os.environ, "CFLAGS": "-O0", **environment},
+            env={**os.environ, "CFLAGS": "-O0", "XDG_CACHE_HOME": str(self.cache), **environment},
             capture_output=True,
             text=True,
             timeout=BUILD_SECONDS,
@@ -139,3 +141,57 @@ def test_compiler_without_sanitizers_skips_their_tests(checkout: Checkout, tmp_p
     reason = f"{compiler} has no sanitizers: {compiler} failed: error: cannot find -lasan"
     assert done.stderr == f"Tests under sanitizers are left out: {reason}\n"
     assert checkout.build(CC=str(compiler)).returncode == 0
+
+
+def recording_compiler(path: Path, *, version: str = "1", refuses: str = "nothing") -> str:
+    """Write a compiler that appends its arguments to the file `calls` beside it."""
+    cases = f"--version) echo {version}; exit;; *{refuses}*) exit 1;;"
+    path.write_text(f'#!/bin/sh\ncase "$*" in {cases} esac\necho "$*" >>{path.parent}/calls\nexec cc "$@"\n')
+    path.chmod(0o755)
+    return str(path)
+
+
+def test_second_checkout_takes_the_module_from_the_cache(checkout: Checkout, tmp_path: Path) -> None:
+    assert checkout.build().stdout.startswith("Compiling the core")
+    second = Checkout(tmp_path / "second", checkout.cache)
+    assert (second.build().stdout, second.number()) == ("", "1")
+    second.write_number("2")
+    second.build()
+    assert (checkout.number(), second.number()) == ("1", "2")
+
+
+def test_cache_has_no_module_for_other_flags_another_compiler_or_the_local_processor(checkout: Checkout, tmp_path: Path) -> None:
+    def compiles(version: str, flags: str) -> bool:
+        compiler = recording_compiler(tmp_path / "other-cc", version=version)
+        output = checkout.build(CC=compiler, CFLAGS=flags).stdout
+        assert checkout.module is not None
+        checkout.module.unlink()
+        return bool(output)
+
+    builds = [("1", "-O0"), ("1", "-O0"), ("2", "-O0"), ("1", "-O1"), ("1", "-O0 -march=native"), ("1", "-O0 -march=native")]
+    assert [compiles(*each) for each in builds] == [True, False, True, True, True, True]
+    assert len(list(checkout.cache.rglob("*.c"))) == 1
+
+
+def test_cache_that_cannot_be_written_is_ignored(checkout: Checkout) -> None:
+    checkout.cache.write_text("a file, not a folder")
+    done = checkout.build()
+    assert (done.returncode, done.stderr, checkout.number()) == (0, "", "1")
+
+
+def test_cache_drops_its_oldest_files(checkout: Checkout) -> None:
+    old = checkout.cache / "hypercache" / "old.so"
+    old.parent.mkdir(parents=True)
+    with old.open("wb") as sparse:
+        sparse.truncate(CACHE_MAX_BYTES)
+    os.utime(old, (1, 1))
+    checkout.build()
+    assert not old.exists()
+    assert len(list(old.parent.glob("*.so"))) == 1
+
+
+@pytest.mark.parametrize("refuses", ["nothing", "-flto"])
+def test_code_is_generated_on_all_cores_if_the_compiler_can(checkout: Checkout, tmp_path: Path, refuses: str) -> None:
+    assert checkout.build(CC=recording_compiler(tmp_path / "other-cc", refuses=refuses)).returncode == 0
+    is_parallel = "-flto=" in (tmp_path / "calls").read_text().splitlines()[-1]
+    assert (checkout.number(), is_parallel) == ("1", refuses == "nothing" and len(os.sched_getaffinity(0)) > 1)
