@@ -8,8 +8,8 @@ if {"--cluster", "--copies", "--dataplane", "--standby"} & set(sys.argv):
     import hypercache.testing.few_slots  # noqa: F401 - must precede all imports that read the slot count
 
 from hypercache.testing.command import main
-from hypercache.testing.sim.seeds import discard_logs
+from hypercache.testing.sim.seeds import prepare_process
 
 if __name__ == "__main__":
-    discard_logs()
+    prepare_process()
     sys.exit(main())

@@ -24,6 +24,6 @@ slots.SLOTS, slots.SLOT_MASK = FEW_SLOTS, FEW_SLOTS - 1  # type: ignore[misc]
 
 def start_worker() -> None:
     """Initialize a worker process. To find this function, it imports this module before any other."""
-    from hypercache.testing.sim.seeds import discard_logs
+    from hypercache.testing.sim.seeds import prepare_process
 
-    discard_logs()
+    prepare_process()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -25,8 +26,16 @@ def run_seeds(
         return
     # A worker does not run the main module of a package, and must have as many slots for a seed to be repeatable.
     few_slots = sys.modules.get("hypercache.testing.few_slots")
-    with multiprocessing.get_context("spawn").Pool(jobs, few_slots.start_worker if few_slots else discard_logs) as pool:
+    with multiprocessing.get_context("spawn").Pool(jobs, few_slots.start_worker if few_slots else prepare_process) as pool:
         yield from pool.imap_unordered(attempt, seeds, chunksize=8)
+
+
+def prepare_process() -> None:
+    """Prepare a process that runs only simulations."""
+    discard_logs()
+    # The nodes are garbage when a run ends. With the default thresholds, scanning them while they live takes a third of the time.
+    gc.freeze()
+    gc.set_threshold(300_000, 3, 3)
 
 
 def discard_logs() -> None:
