@@ -1,5 +1,5 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
+.PHONY: run test build core lint types pytest trial deterministic repeats seeds processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
 .PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
@@ -19,22 +19,20 @@ WORKERS ?= $(shell expr $$(nproc) + 1)
 export PYTHONDONTWRITEBYTECODE :=
 
 # A node also runs without the compiled core, and says so in its first log line.
-run: BROKEN_CORE := || true
-run: $(VENV)/.installed build
+run: $(VENV)/.build-tools
+	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 BROKEN_CORE="|| true" core $(VENV)/.installed
 	$(BIN)/twistd -n --pidfile= hypercache node $(ARGS)
 
 # In a fresh clone, installing packages and compiling dominate the time before the first test, so they run in parallel.
-# ALSO names more targets for the processor that is idle meanwhile.
-test: $(VENV)/bin/python
-	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers newer-servers
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 lint pytest types $(VENV)/.collected $(ALSO)
+# ALSO names more targets to run beside the tests.
+test: $(VENV)/.build-tools
+	@$(MAKE) --no-print-directory --jobs=3 TOGETHER=1 core $(VENV)/.installed-dev servers newer-servers
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 pytest types lint $(ALSO)
 
-# Writes the bytecode of the tests while the core compiles. Otherwise each worker would.
-$(VENV)/.collected: $(VENV)/.installed-dev
-	@HYPERCACHE_PURE=1 $(BIN)/pytest --collect-only >/dev/null 2>&1; touch $@
+build: $(VENV)/.installed core
 
 # Builds the compiled core if the content of its sources has changed. QUICK=1 skips optimization, for the edit loop.
-build: $(VENV)/.installed
+core: $(VENV)/.build-tools
 	@$(BIN)/python tools/build_core.py $(if $(QUICK),--quick) $(BROKEN_CORE)
 
 lint: $(VENV)/.installed-dev $(VENV)/.linted-core
@@ -51,24 +49,34 @@ types: $(VENV)/.installed-dev
 
 GATE := $(BIN)/python tools/gate.py
 
-pytest: $(VENV)/.installed-dev build servers
+# Writes the bytecode of the tests. Otherwise each worker would.
+$(VENV)/.collected: $(VENV)/.installed-dev
+	@HYPERCACHE_PURE=1 $(BIN)/pytest --collect-only >/dev/null 2>&1; touch $@
+
+pytest: $(VENV)/.installed-dev $(if $(ARGS),,$(VENV)/.collected) build servers
 ifeq ($(ARGS),)
 	@$(GATE) test -- $(if $(filter file,$(origin WORKERS)),,-n $(WORKERS))
 else
 	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder -m "not trial" $(ARGS)
 endif
 
-# The three parts of the release gate (docs/internals/testing.md). `make processes SEED=7` repeats the same faults.
-deterministic processes: $(VENV)/.installed-dev build servers
+# The parts of the release gate (docs/internals/testing.md). `make processes SEED=7` repeats the same faults.
+deterministic seeds processes: $(VENV)/.installed-dev build servers
 	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
 
 processes trial: allocators newer-servers
+
+# CI runs the other tests of `watched`.
+WATCH_SLOW := $(if $(ARGS),true,$(MAKE) --no-print-directory watched MARKS=slow)
+
+repeats: $(VENV)/.installed-dev build servers
+	@$(WATCH_SLOW); watched=$$?; $(GATE) $@ -- $(ARGS) && exit $$watched
 
 ecosystem: ecosystem-tools
 	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
 
 trial: ecosystem-tools
-	@$(GATE) --seed $(SEED) deterministic processes ecosystem -- $(ARGS)
+	@$(WATCH_SLOW); watched=$$?; $(GATE) --seed $(SEED) deterministic repeats seeds processes ecosystem -- $(ARGS) && exit $$watched
 
 # The downloads run while the core compiles.
 ecosystem-tools: $(VENV)/.installed-dev
@@ -141,21 +149,26 @@ lock: $(VENV)/bin/python
 PIP := -m pip install --quiet --disable-pip-version-check
 NPM := npm ci --engine-strict --ignore-scripts --no-audit --no-fund --loglevel error
 
-# The build requirements stay in the environment for fast rebuilds. `build` compiles the core, so the install hook is disabled.
-define install
+# The build requirements come first, so that the core compiles while pip installs the rest.
+$(VENV)/.build-tools: $(VENV)/bin/python pyproject.toml locks/dev.txt
 	@$(BIN)/python -c "import tomllib; print(*tomllib.load(open('pyproject.toml', 'rb'))['build-system']['requires'], sep='\n')" \
 		>$(VENV)/build-requires.txt
+	$(BIN)/python $(PIP) -c locks/dev.txt -r $(VENV)/build-requires.txt
+	@touch $@
+
+# `core` compiles the core, so the install hook is disabled.
+define install
 	@$(BIN)/python -m pip uninstall --quiet --yes hypercache 2>/dev/null  # former name of hypercache-server; both own the same files
-	HATCH_BUILD_NO_HOOKS=true $(BIN)/python $(PIP) -c locks/dev.txt -r $(VENV)/build-requires.txt -e
+	HATCH_BUILD_NO_HOOKS=true $(BIN)/python $(PIP) -c locks/dev.txt -e
 endef
 
-$(VENV)/.installed: $(VENV)/bin/python pyproject.toml hypercache/version.py locks/dev.txt
+$(VENV)/.installed: $(VENV)/.build-tools hypercache/version.py
 	$(install) .
 	@touch $@
 
 # With its entry point, pytest-twisted installs the default reactor in every pytest run of the environment, and tests of applications
 # cannot install the asyncio reactor. pyproject.toml loads it for this project's tests only.
-$(VENV)/.installed-dev: $(VENV)/bin/python pyproject.toml hypercache/version.py locks/dev.txt
+$(VENV)/.installed-dev: $(VENV)/.build-tools hypercache/version.py
 	$(install) '.[dev]'
 	@rm -f $(VENV)/lib/python3*/site-packages/pytest_twisted-*.dist-info/entry_points.txt
 	@touch $@ $(VENV)/.installed

@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 import time
+import zlib
 from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -87,6 +88,7 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also run what takes long")
     parser.addoption("--seed", type=int, help="of what goes wrong in trials")
+    parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N tests, the same ones each time")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -103,19 +105,20 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 
 @pytest.hookimpl(tryfirst=True)  # -m must see the marks added here
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Add the marks that follow from others, and deselect long tests unless --long is given."""
+    """Add the marks that follow from others, and apply --long and --sample."""
     for item in items:
         marks = {mark.name for mark in item.iter_markers()}
         # The files in tests/released are frozen, so they cannot be given a mark.
         is_slow = "slow" in marks or (item.path.parent.name == "released" and "process" in marks)
         if is_slow and "trial" not in marks:
             item.add_marker(pytest.mark.deterministic)
-        if any(mark.name in ("long", "deterministic", "ecosystem") for mark in item.iter_markers()):
+        if any(mark.name in ("long", "deterministic", "new_seeds", "ecosystem") for mark in item.iter_markers()):
             item.add_marker(pytest.mark.trial)
-    late = [item for item in items if "long" in item.keywords]
-    if late and not config.getoption("--long"):
-        config.hook.pytest_deselected(items=late)
-        items[:] = [item for item in items if "long" not in item.keywords]
+    is_long, sample = config.getoption("--long"), config.getoption("--sample")
+    omitted = {item for item in items if ("long" in item.keywords and not is_long) or zlib.crc32(item.nodeid.encode()) % sample}
+    if omitted:
+        config.hook.pytest_deselected(items=list(omitted))
+        items[:] = [item for item in items if item not in omitted]
     for item in items:
         if item.nodeid.split("/")[1] in CLUSTERS and "process" not in item.keywords and "all_slots" not in item.keywords:
             item.add_marker(pytest.mark.few_slots)

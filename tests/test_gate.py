@@ -38,9 +38,16 @@ def root(tmp_path):
     return tmp_path
 
 
-def test_a_part_runs_to_its_end_and_names_each_failure_and_what_did_not_run(root):
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_a_part_runs_to_its_end_and_names_each_failure_and_what_did_not_run(root, is_concurrent, capfd):
     stages = Stage("first", "first", 1, environment={"FEW_SLOTS": "1"}), Stage("second", "second", 0)
-    verdict, *lines = gate.run_part("part", Part(stages, seeded=True), 7, [], root).summary().splitlines()
+    result = gate.run_part("part", Part(stages, seeded=True, is_concurrent=is_concurrent, budget=900), 7, [], root)
+    first, second = capfd.readouterr().out.split("part 2/2: second")
+    assert ("failed" in first, "1 passed, 2 skipped" in second) == (True, True)
+    verdict, cpu, slowest, *lines = result.summary().splitlines()
+    assert result.cpu_seconds > 0
+    assert cpu.endswith(" s; budget: 900 s")
+    assert slowest.endswith(" s test_it.py")
     assert verdict.startswith("part: FAILED in ")
     assert verdict.endswith("(2 passed, 3 failed, 1 not run)")
     assert lines == [
@@ -54,6 +61,15 @@ def test_a_part_runs_to_its_end_and_names_each_failure_and_what_did_not_run(root
 @pytest.mark.parametrize(("options", "failures"), [([], 1), (["-k", "other"], 0), (["--no-such-option"], 1)])
 def test_a_stage_without_tests_fails_unless_the_user_has_deselected_them(root, options, failures):
     assert len(gate.run_part("part", Part((Stage("none", "third", 0),)), None, options, root).failures) == failures
+
+
+def test_the_summary_has_the_slowest_files_and_any_excess_over_the_budget():
+    result = Result("test", cpu_seconds=150, budget=100, by_file={f"{seconds}.py": seconds for seconds in (3, 9, 1, 7, 5, 8)})
+    assert result.summary().splitlines()[1:] == [
+        "  CPU time: 150 s; budget: 100 s, exceeded by 50%",
+        *(f"  slow: {seconds} s {seconds}.py" for seconds in (9, 8, 7, 5, 3)),
+    ]
+    assert gate.exit_status([result]) == 0
 
 
 def test_a_trial_with_tests_that_did_not_run_does_not_pass():

@@ -65,7 +65,8 @@ def test_the_readme_does_what_it_says(checkout: Path) -> None:
     # As after the first `make run`: installing and compiling would take too long.
     (site_packages,) = (checkout / ".venv").glob("lib/*/site-packages")
     (site_packages / "checkout.pth").write_text(f"{checkout}\n")
-    (checkout / ".venv" / ".installed").touch()
+    for step in (".build-tools", ".installed"):
+        (checkout / ".venv" / step).touch()
     read(checkout, checkout / "README.md", CC="no-such-compiler")
 
 

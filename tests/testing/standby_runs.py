@@ -70,11 +70,11 @@ def first_seed_that_finds(name: str) -> int | None:
 
 
 def main() -> None:
-    """Search for each mutant. With --unchanged, run all seeds of the same scenarios without one instead."""
+    """Search for the named mutants. With --unchanged, run all seeds of the same scenarios without one instead."""
     if sys.argv[1:] == ["--unchanged"]:
         result = {name: [each for seed in range(RUNS) if (each := violation_in(name, seed))] for name in MUTANTS}
     else:
-        result = {name: first_seed_that_finds(name) for name in MUTANTS}
+        result = {name: first_seed_that_finds(name) for name in sys.argv[1:]}
     sys.stdout.write(json.dumps(result))
 
 

@@ -23,9 +23,9 @@ def test_invariants_hold_in_a_short_scenario(kind: str) -> None:
 
 
 @pytest.mark.deterministic
-def test_each_mutant_is_found_by_its_check() -> None:
-    seeds = json.loads(run_module("tests.testing.standby_runs"))
-    assert [name for name in MUTANTS if seeds[name] is None] == []
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_is_found_by_its_check(name: str) -> None:
+    assert json.loads(run_module("tests.testing.standby_runs", name))[name] is not None
 
 
 @pytest.mark.deterministic
