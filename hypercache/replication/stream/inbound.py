@@ -168,11 +168,19 @@ class InboundStream:
     def pop_backlog(self) -> Backlog:
         """Remove and return the backlog. The next unit must stand alone."""
         backlog = Backlog(self._since, self._settled, self._entries)
+        self._entries, self._entries_bytes, self._since = deque(), 0, self.position
+        self._end_range()
+        return backlog
+
+    def _end_range(self) -> None:
         if self._first:
             self._earlier.append(range(self._first, self.position + 1))
-            self._first = 0
-        self._entries, self._entries_bytes, self._since, self.expected = deque(), 0, self.position, 0
-        return backlog
+        self._first = self.expected = 0
+
+    def agreed(self, position: int) -> None:
+        """Record that a failover has given the replicas in sync all units up to a position. The next one need not supply them."""
+        if self._since == position:
+            self._since = 0
 
     def has_received(self, position: int, *, has_failed: bool = False) -> bool:
         """Return whether the changes that a position covers have arrived in a unit, before the failover if it ``has_failed``."""
@@ -186,7 +194,7 @@ class InboundStream:
     def forget_torn(self) -> None:
         """Disregard the changes that have arrived outside a unit so far. The next unit must stand alone."""
         if self.torn:
-            self.pop_backlog()
+            self._end_range()
             self.torn = False
 
     def forget_received(self) -> None:

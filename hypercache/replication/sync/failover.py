@@ -233,6 +233,8 @@ class Failover:
     def _publish(self, failed: FailedNode, outcome: Outcome) -> None:
         if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
             failed.outcome = outcome
+            if outcome is Outcome.IN_SYNC:
+                self._inbound.by_node[failed.node_id].agreed(failed.position)
             for callback in self.finished:
                 callback(failed.node_id, outcome is Outcome.IN_SYNC)
 

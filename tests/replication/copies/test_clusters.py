@@ -442,3 +442,23 @@ def test_the_changes_of_a_node_that_catches_up_do_not_tear_its_next_failover():
     cluster.wait(lambda: not cluster.state.members[3].is_alive)
     cluster.run(1.0)
     assert not merged
+
+
+@pytest.mark.parametrize("is_torn", [False, True], ids=["idle", "changes outside a unit"])
+def test_a_second_failover_before_the_next_unit_needs_no_step_down(is_torn, log_lines):
+    cluster = SimulatedCluster(5, "cluster.sharding=on")
+    # Each unit goes to two of the others, so their positions differ.
+    for number in range(20):
+        assert cluster.ask_and_run(3, "SET", b"key:%d" % number, "1") == b"OK"
+    streams = [cluster.node(number).sharding.replication.inbound.by_node[3] for number in (1, 2, 4, 5)]
+    assert len({each.position for each in streams}) > 1
+    merged = unclean_slots(cluster)
+    for _ in range(2):
+        cut_off(cluster, 3)
+        cluster.wait(lambda: not cluster.state.members[3].is_alive)
+        cluster.run(1.0)
+        for each in streams:
+            each.torn = is_torn
+        cluster.heal()
+        cluster.wait(lambda: cluster.state.members[3].may_be_primary, step=0.0002)
+    assert ([line for line in log_lines if "lacks changes" in line], merged) == ([], set())
