@@ -72,6 +72,12 @@ def test_the_alerts_for_a_standby_fire_only_for_their_problems(tmp_path):
     check_alerts(tmp_path, "hypercache_remote", "remote", samples, {"10m": dict(alerts[:-1]), "70m": dict(alerts)})
 
 
+def test_the_alert_for_lost_data_fires_for_one_hour(tmp_path):
+    # The clock of the test starts at 0, so a store without a loss looks recent during the first hour.
+    samples = {"whole": {"last_loss_timestamp_seconds": "0x140"}, "lost": {"last_loss_timestamp_seconds": "0x69 4200x70"}}
+    check_alerts(tmp_path, "hypercache_store", "store", samples, {"65m": {}, "75m": {"lost": "HyperCacheDataLost"}, "135m": {}})
+
+
 def test_the_alerts_for_external_replicas_fire_only_for_their_problems(tmp_path):
     samples = {  # one per minute
         "healthy": {"online": "1x10", "lag_seconds": "4x10", "recent_full_copies": "2x10", "left_out_keys": "0x10"},
