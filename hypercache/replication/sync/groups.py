@@ -71,6 +71,7 @@ class SyncGroups:
         waiting: an opaque object that is replaced before `changed` is called. The compiled core compares it.
         caught_up: called when a group has no more slots to sync.
         handed_over: called with a group's handover and the arguments of `Handover.received`.
+        stuck: called when `is_stuck` may have become true.
     """
 
     def __init__(
@@ -88,6 +89,7 @@ class SyncGroups:
         self.waiting = object()
         self.caught_up: Listeners[[]] = Listeners()
         self.handed_over: Listeners[[Handover, int, int]] = Listeners()
+        self.stuck: Listeners[[]] = Listeners()
         self._unmet = unmet
         self._unready = unready
         self._ring = ring
@@ -156,6 +158,11 @@ class SyncGroups:
     def given_up(self) -> int:
         """Number of slots served without a response from the old primary."""
         return self._given_up + sum(group.handover.given_up for group in self._all())
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether this node must step down (`Handover.is_stuck`)."""
+        return any(group.handover.is_stuck for group in self._all())
 
     @property
     def holding(self) -> bool:
@@ -233,6 +240,7 @@ class SyncGroups:
         catch_up.on_complete.subscribe(lambda: self.caught_up())
         handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores, store=name or "")
         handover.changed.subscribe(self.publish)
+        handover.stuck.subscribe(self.stuck)
         handover.received.subscribe(partial(self.handed_over, handover))
         return Group(ring, catch_up, handover)
 

@@ -12,7 +12,8 @@ majority cannot have a silent replica marked down, so it does not wait in the st
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
 old primary, so that an empty node does not answer for keys that another node holds.
 
-The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node.
+The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node. If the
+old primary responds and is in sync, the cause is here, such as full memory. This node then steps down, and keeps waiting until then.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
@@ -69,6 +70,7 @@ class Handover:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
         changed: callbacks, called when `waiting` is replaced, unless a ring change notification is about to follow.
         received: called with an old primary and the slots of which this node has got all its writes, before it serves them.
+        stuck: called when `is_stuck` may have become true.
         taken: number of slots taken over from other nodes.
         compared: how many of those needed a comparison.
         given_up: number of slots served without a response from the old primary.
@@ -89,6 +91,7 @@ class Handover:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
         self.received: Listeners[[int, int]] = Listeners()
+        self.stuck: Listeners[[]] = Listeners()
         self.taken = 0
         self.compared = 0
         self.given_up = 0
@@ -106,6 +109,7 @@ class Handover:
         self._requests: dict[int, int] = {}
         self._jobs: dict[int, SyncJob] = {}
         self._retries: dict[int, Any] = {}
+        self._overdue: set[int] = set()  # the old primaries whose timer has expired while they responded
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
@@ -116,6 +120,11 @@ class Handover:
     def awaited(self) -> int:
         """The slots that wait for another node, as a bit set, whether or not all are held."""
         return reduce(or_, self._by_source.values(), 0)
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether this node must step down, so that a replica with all writes serves the slots."""
+        return any(map(self._can_return_to, self._overdue))
 
     def by_source(self) -> dict[int, int]:
         """Return the slots that wait for each node."""
@@ -279,10 +288,22 @@ class Handover:
         if job is not None and (job.pulled not in (0, pulled) or (job.is_pulling and self._anti_entropy.records != records)):
             self._start_timer(source, job.pulled)
             return
+        if link is not None and link.silence(self._clock.seconds()) < HANDOVER_MAX_SECONDS / 2 and self._can_return_to(source):
+            _log.warn("this node cannot take over the slots of node {id}, which is in sync; it steps down", id=source)
+            self._overdue.add(source)
+            self._start_timer(source, pulled)
+            self.stuck()
+            return
         del self._timeouts[source]
         count = self._settle(source, self._by_source.get(source, 0))
         self.given_up += count
         _log.warn("node {id} did not hand over {count} slots in time: serving them from local data", id=source, count=count)
+
+    def _can_return_to(self, source: int) -> bool:
+        """Return True if this node can step down, and an old primary is a replica in sync of a slot that waits for it."""
+        view = self._ring.view
+        are_in_sync = view is self._ring.committed and {view.own_id, source} <= view.live
+        return are_in_sync and bool(self._by_source.get(source, 0) & view.shared_with(source, view.table.length))
 
     def _complete(self, source: int, slots: int) -> int:
         """Like `_settle`, for slots of which this node has all writes of that node."""
@@ -310,6 +331,7 @@ class Handover:
                 timer = timers.pop(source)
                 if timer.active():
                     timer.cancel()
+        self._overdue &= self._by_source.keys()
         waiting = self.awaited
         self._reclaimed &= waiting
         if self.holding or (waiting and self._ring.view.unsharded):

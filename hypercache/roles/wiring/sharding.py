@@ -169,6 +169,7 @@ class ShardingWiring(DataPlane):
         """Subscribe the control plane to the events of the data plane, and serve the quorum stores on the cluster port."""
         self.handover.caught_up.subscribe(control.report_progress)
         self.replication.failover.on_behind.subscribe(control.report_fitness)
+        self.replication.groups.stuck.subscribe(control.report_fitness)
         self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
         self.replication.non_members.report_due.subscribe(control.report_fitness)
         self.partition_fence.report_due.subscribe(control.report_fitness)
@@ -272,7 +273,8 @@ class ShardingWiring(DataPlane):
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        return self.quorum.can_reach_majority() and not (self.replication.failover.is_behind or self._holds_branches)
+        lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
+        return self.quorum.can_reach_majority() and not (lacks_writes or self._holds_branches)
 
     def has_minority_writes(self) -> bool:
         """Return whether this node has writes from a partition that the members would merge, and may have to discard."""

@@ -462,3 +462,24 @@ def test_a_second_failover_before_the_next_unit_needs_no_step_down(is_torn, log_
         cluster.heal()
         cluster.wait(lambda: cluster.state.members[3].may_be_primary, step=0.0002)
     assert ([line for line in log_lines if "lacks changes" in line], merged) == ([], set())
+
+
+@at_each_level
+@pytest.mark.parametrize("sharding", ["on", "off"])
+def test_a_node_that_cannot_complete_a_handover_steps_down(sharding):
+    cluster = SimulatedCluster(3, f"cluster.sharding={sharding}")
+    number = cluster.node(1).sharding.ring.view.of("default").primaries[slot_of(b"k")]
+    other, node = number % 3 + 1, cluster.node(number)
+    assert cluster.ask(other, "SET", "k", "old") == b"OK"
+    node.sharding.is_in_sync = bool
+    cluster.world.log.append(MemberLevel(number, 1, level=False))
+    cluster.run(1.0)
+    merged = unclean_slots(cluster)
+    node.sharding.keyspace.maxmemory = 1
+    assert cluster.ask(other, "SET", "k", "confirmed" * 100) == b"OK"
+    assert cluster.ask(other, "WAIT", 1, 1000) == 1
+    cluster.world.log.append(MemberLevel(number, 1, level=True))
+    cluster.run(8.0)
+    assert not cluster.state.members[number].may_be_primary
+    assert cluster.ask(other, "GET", "k") == b"confirmed" * 100
+    assert not merged
