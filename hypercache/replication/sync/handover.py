@@ -13,7 +13,7 @@ If no replica of a slot is in sync, any of them may hold the only copy of a key.
 old primary, so that an empty node does not answer for keys that another node holds.
 
 The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node. If the
-old primary responds and is in sync, the cause is here, such as full memory. This node then steps down, and keeps waiting until then.
+old primary responds and is in sync, the cause is here, such as full memory. This node then steps down instead.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
