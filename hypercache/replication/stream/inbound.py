@@ -129,7 +129,7 @@ class InboundStream:
         if boot != self.boot or self.torn:
             # The backlog lacks the changes that arrived outside a unit.
             self.pop_backlog()
-            self._since = head.position - 1
+            self._since = head.position - 1 if self.torn else 0
             if boot != self.boot:
                 self.boot, self._settled = boot, 0
         self._first = self._first or first
@@ -177,11 +177,6 @@ class InboundStream:
             self._earlier.append(range(self._first, self.position + 1))
         self._first = self.expected = 0
 
-    def agreed(self, position: int) -> None:
-        """Record that a failover has given the replicas in sync all units up to a position. The next one need not supply them."""
-        if self._since == position:
-            self._since = 0
-
     def has_received(self, position: int, *, has_failed: bool = False) -> bool:
         """Return whether the changes that a position covers have arrived in a unit, before the failover if it ``has_failed``."""
         is_in_latest = 0 < self._first <= position <= self.position and not has_failed
@@ -191,8 +186,13 @@ class InboundStream:
         """Make `has_received` false for the latest range and the next unit, because they may stand for discarded writes."""
         self._first = self.expected = 0
 
-    def forget_torn(self) -> None:
-        """Disregard the changes that have arrived outside a unit so far. The next unit must stand alone."""
+    def rejoined(self) -> None:
+        """Record that the member has got in sync without having been a primary.
+
+        None of its changes since its failover is part of a transaction that counts. So those outside a unit tear nothing, and the
+        next failover needs only the units that the backlog has.
+        """
+        self._since = 0
         if self.torn:
             self._end_range()
             self.torn = False

@@ -170,9 +170,8 @@ class Failover:
             for node_id in sorted(before.live - after.live):
                 self._begin(node_id, before, after)
             for node_id in (after.live - before.live) & self._inbound.by_node.keys():
-                # What it has sent while it caught up is no part of a transaction that counts, unless it was a primary.
                 if not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
-                    self._inbound.by_node[node_id].forget_torn()
+                    self._inbound.by_node[node_id].rejoined()
         else:
             for stream in self._inbound.by_node.values():
                 stream.forget_received()
@@ -233,8 +232,6 @@ class Failover:
     def _publish(self, failed: FailedNode, outcome: Outcome) -> None:
         if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
             failed.outcome = outcome
-            if outcome is Outcome.IN_SYNC:
-                self._inbound.by_node[failed.node_id].agreed(failed.position)
             for callback in self.finished:
                 callback(failed.node_id, outcome is Outcome.IN_SYNC)
 

@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
+from hypercache.changes.units import UnitHead
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.replication._copies.copies import Copies
@@ -444,8 +445,8 @@ def test_the_changes_of_a_node_that_catches_up_do_not_tear_its_next_failover():
     assert not merged
 
 
-@pytest.mark.parametrize("is_torn", [False, True], ids=["idle", "changes outside a unit"])
-def test_a_second_failover_before_the_next_unit_needs_no_step_down(is_torn, log_lines):
+@pytest.mark.parametrize("meanwhile", ["nothing", "single changes", "single changes and a unit"])
+def test_a_failover_just_after_a_return_needs_no_step_down(meanwhile, log_lines):
     cluster = SimulatedCluster(5, "cluster.sharding=on")
     # Each unit goes to two of the others, so their positions differ.
     for number in range(20):
@@ -458,7 +459,9 @@ def test_a_second_failover_before_the_next_unit_needs_no_step_down(is_torn, log_
         cluster.wait(lambda: not cluster.state.members[3].is_alive)
         cluster.run(1.0)
         for each in streams:
-            each.torn = is_torn
+            each.torn = meanwhile != "nothing"
+            if meanwhile.endswith("unit"):
+                each.applied_parts(UnitHead(each.position, 0, 0, 0), each.boot, [])
         cluster.heal()
         cluster.wait(lambda: cluster.state.members[3].may_be_primary, step=0.0002)
     assert ([line for line in log_lines if "lacks changes" in line], merged) == ([], set())
