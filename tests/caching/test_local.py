@@ -101,7 +101,7 @@ def test_copy_is_not_used_once_the_value_is_stale(client: redis.Redis, app: Appl
 @pytest.mark.parametrize("moment", ["before the read", "during the read", "own"])
 def test_invalidation_that_races_with_a_copy_wins(client: redis.Redis, moment: str, monkeypatch: pytest.MonkeyPatch) -> None:
     value, done = ["old"], threading.Event()
-    function = cached(client, ttl=600, local=10, name="f")(lambda: value[0])
+    function = cached(client, ttl=600, local=10, name=moment.replace(" ", "_"))(lambda: value[0])
     read_wanted, reply = tracking.Tracker._read_wanted, tracking.Tracker._reply
 
     def change() -> None:
@@ -115,6 +115,10 @@ def test_invalidation_that_races_with_a_copy_wins(client: redis.Redis, moment: s
         return data
 
     def racing_read(self: tracking.Tracker, began: float) -> None:
+        if function.key() not in self._wanted:
+            # The thread of an earlier test is still running.
+            read_wanted(self, began)
+            return
         if moment == "before the read":
             change()
         read_wanted(self, began)
