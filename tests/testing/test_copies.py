@@ -26,6 +26,8 @@ SEEDS = {
     "a storage tier": 18,
     "a forced promotion": 11,
     "a forced promotion at level 5": 459,
+    "a plain key is sent alone before the primary has reported the failover": 42384,
+    "WAIT runs on a node that has not learned of its failure, at level 5": 42439,
 }
 SEEDS_LONG = 2_000
 

@@ -139,10 +139,13 @@ class CopyGate:
             return False
         copies, slot = self._copies.of(store.name), slot_of(key)
         own, report = copies.table.at(slot), self._reports.get(copies.placement.primary(slot))
-        if own.is_attached or report is None:
+        if own.is_attached:
             return False
-        is_stale = own.role is Role.BRANCH or not report.copies.of(store.name).at(slot).accepts_writes_of(own)
-        return is_stale and key not in IndependentKeys(store)
+        # After a failure of this node, the primary's report may be from before the failover.
+        own_id = self._ring.committed.own_id
+        has_failed = own_id not in self._ring.committed.live and own_id not in self._copies.step_downs
+        is_refused = report is not None and not report.copies.of(store.name).at(slot).accepts_writes_of(own)
+        return (has_failed or is_refused or own.role is Role.BRANCH) and key not in IndependentKeys(store)
 
     # Changes
 

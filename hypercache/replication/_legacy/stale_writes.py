@@ -75,9 +75,9 @@ class StaleWrites:
         self._inbound = inbound
         self._awaited = awaited
         self._is_skewed = is_skewed
-        # By member, the link on which it has pulled slots with a ring no newer than this node's. Without that proof, this node's
-        # ring may be outdated and the member's writes valid.
-        self._pulling: dict[int, PeerLink] = {}
+        # By member, the link on which it has pulled slots with a ring no newer than this node's, and that version. Without that
+        # proof, this node's ring may be outdated and the member's writes valid.
+        self._pulling: dict[int, tuple[PeerLink, int]] = {}
         replicator.ring.changed.subscribe(lambda old, new: self._ring_changed())
 
     def _ring_changed(self) -> None:
@@ -99,7 +99,7 @@ class StaleWrites:
     def on_pull(self, link: PeerLink, version: int | None) -> None:
         """Note a member's SlotPull, which carries its ring version."""
         if version is not None and version <= self._replicator.ring.view.version:
-            self._pulling[link.node_id] = link
+            self._pulling[link.node_id] = link, version
         else:
             self._pulling.pop(link.node_id, None)
 
@@ -164,10 +164,20 @@ class StaleWrites:
             primaries = {view.of(name).primaries_by(count)[slot_of(key)] for view in (ring.view, ring.committed)}
             return primaries == {ring.view.own_id}
 
-        may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
+        may_supersede = self._is_catching_up(link) and not self._awaited(name)
         superseded = discard(self._replicator, store, stale, is_primary) if may_supersede else 0
         self.discarded += superseded
         return is_decided and superseded == len(stale)
+
+    def _is_catching_up(self, link: PeerLink) -> bool:
+        """Return True if a member pulls, and knows of its failure. Until then, its WAIT would count a discarded write."""
+        pulled_on, version = self._pulling.get(link.node_id, (None, 0))
+        failed, record = self._failover.failed.get(link.node_id), self._recorded.records.get(link.node_id)
+        return (
+            pulled_on is link
+            and (failed is None or version > failed.view.version)
+            and (record is None or version >= record.version)
+        )
 
     def _has_handed_over(self, link: PeerLink, count: int) -> bool:
         """Return True if a member has stepped down and restarted, and this node has missed none of its writes before that."""
