@@ -259,7 +259,7 @@ def test_the_history_of_another_cluster_does_not_count():
     bank = Bank("on")
     fail_with_a_stale_write(bank)
     await_agreement(bank, bank.first)
-    with patch("hypercache.replication._copies.copies.Copies._lineage", lambda self: bytes(8)):
+    with patch("hypercache.replication._copies.saved._lineage", lambda state: bytes(8)):
         bank.start(bank.first)
         await_balances(bank, [70, 130, 100])
 
