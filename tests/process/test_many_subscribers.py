@@ -95,8 +95,9 @@ def test_many_subscribers_get_every_message_and_cost_little(most: int, start_nod
             wait_until(lambda: client.info("clients")["connected_clients"] == 1, what="the end of all others")
             assert client.pubsub_numsub("all") == [(b"all", 0)]
             left.append(resident_bytes(node))
-    # Freed memory is reused. Only the first round allocates new memory and fragments the heap.
-    assert left[2] - left[1] < most * 1024
+    # Freed memory is reused. Only the first round allocates new memory and fragments the heap. The node trims its heap a little
+    # later, which it may have done before the second sample and not before the third.
+    wait_until(lambda: resident_bytes(node) - left[1] < most * 1024, what="the reuse of memory")
 
 
 def test_shutdown_does_not_wait_for_stalled_subscribers(start_node: Callable[..., NodeProcess]) -> None:
