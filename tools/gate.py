@@ -82,11 +82,11 @@ PARTS: Final = {
     "test": Part(
         (
             Stage("clusters with 256 slots", "not trial and few_slots", distribution="loadfile", environment={"FEW_SLOTS": "1"}),
-            Stage("other tests", "not trial and not few_slots", distribution="loadfile"),
+            Stage("other tests", "not trial and not few_slots", _CORES + 1, "loadfile"),
         ),
         is_trial=False,
         is_concurrent=True,
-        budget=600,
+        budget=650,
     ),
     "deterministic": Part(
         (
