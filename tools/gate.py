@@ -99,7 +99,10 @@ PARTS: Final = {
     "repeats": Part((_ALL_SLOTS, replace(_PURE, marks="slow and not process")), budget=700),
     "seeds": Part((Stage("simulators with new seeds", "new_seeds"),), seeded=True, budget=400),
     "processes": Part(
-        (Stage("real processes", "trial and not deterministic and not new_seeds and not ecosystem", _CORES + 1),),
+        (
+            Stage("real processes", "trial and not (deterministic or new_seeds or ecosystem or alone)", _CORES + 1),
+            Stage("timed tests, one at a time", "alone and not ecosystem", 0),
+        ),
         seeded=True,
         budget=2000,
     ),

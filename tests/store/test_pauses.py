@@ -12,7 +12,7 @@ from hypercache.core import COMPILED
 from tests.store.stores import NOW, make, make_keyspace, never, store_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from hypercache.store import Store
 
@@ -21,6 +21,15 @@ PAUSE_MAX_WRITES = 10_000
 TEND_SECONDS = 0.005
 KEYS = 1_000_000
 BATCH = 50
+
+
+@pytest.fixture(autouse=True)
+def thresholds_of_a_node() -> Iterator[None]:
+    """The other tests collect garbage more rarely than a node, and so with longer pauses."""
+    before = gc.get_threshold()
+    gc.set_threshold(20_000, 20, 50)
+    yield
+    gc.set_threshold(*before)
 
 
 class Stopwatch:
@@ -103,6 +112,7 @@ def life_of_a_million_keys() -> dict[str, float]:
 
 
 @pytest.mark.trial
+@pytest.mark.alone
 @pytest.mark.parametrize("frozen", [pytest.param(False, marks=pytest.mark.long), True], ids=["collected", "frozen"])
 def test_no_long_pause_while_writing_evicting_expiring_and_flushing_a_million_keys(frozen: bool) -> None:
     assert gc.isenabled()
@@ -143,6 +153,7 @@ def short_records_freed() -> dict[str, float]:
 
 
 @pytest.mark.trial
+@pytest.mark.alone
 @pytest.mark.skipif(not COMPILED, reason="records of Python's are not the allocator's")
 def test_deferred_allocator_work_causes_no_long_pause() -> None:
     # The better of two runs counts, as above.
@@ -165,6 +176,7 @@ def room_made_under_a_lowered_bound() -> dict[str, float]:
 
 
 @pytest.mark.trial
+@pytest.mark.alone
 def test_large_maxmemory_reduction_stalls_no_write() -> None:
     # The better of two runs counts, as above.
     assert not (room_made_under_a_lowered_bound() and room_made_under_a_lowered_bound())
