@@ -104,7 +104,7 @@ PARTS: Final = {
             Stage("timed tests, one at a time", "alone and not ecosystem", 0),
         ),
         seeded=True,
-        budget=2000,
+        budget=2700,
     ),
     "ecosystem": Part(
         (

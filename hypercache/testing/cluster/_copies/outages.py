@@ -120,7 +120,12 @@ class Outages:
         member = self._world.log.state.members.get(host.number)
         if member is None or host.node is None or not member.may_be_primary or member.boot != host.identity.boot:
             return False
-        return self.current is None or not host.node.sharding.not_ready_reason(has_leader=bool(host.node.control.leader))
+        if self.current is None:
+            return True
+        # The member's entry in the cluster state does not show a branch, or a handover that is still running.
+        sharding = host.node.sharding
+        has_recovered = sharding.replication.copies.is_settled and sharding.replication.copies.is_complete()
+        return has_recovered and not sharding.not_ready_reason(has_leader=bool(host.node.control.leader))
 
     def _watch_merges(self, host: Host) -> None:
         def merged(store: str, slots: int) -> None:
