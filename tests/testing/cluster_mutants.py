@@ -19,8 +19,8 @@ from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
+from hypercache.replication._copies import copies
 from hypercache.replication._copies.branches import BranchWatch
-from hypercache.replication._copies.copies import Copies
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
@@ -178,7 +178,7 @@ def a_stop_does_not_wait_for_large_changes() -> list[Any]:
 
 @mutant
 def a_restart_forgets_the_failovers() -> list[Any]:
-    return [patch.object(Copies, "_saved_tables", lambda self: {})]
+    return [patch.object(copies, "load_tables", lambda *given: {})]
 
 
 @mutant
