@@ -44,7 +44,7 @@ CYTHON = [
 ]
 # Cython creates little garbage, and runs almost twice as fast without the collector.
 RUN_CYTHON = "import gc; gc.disable(); from Cython.Compiler.Main import setuptools_main; setuptools_main()"
-# The set-up of the module runs once. It is one function of 300 KB, and optimizing it would take as long as all other code.
+# The set-up of the module runs once. It is one function of 300 KB, which is slow to optimize.
 PRELUDE = """\
 #ifdef __clang__
 #define CYTHON_SMALL_CODE __attribute__((optnone))

@@ -1,4 +1,4 @@
-"""Tells the members that have stepped down from those that have failed."""
+"""Distinguishes the members that have stepped down from those that have failed."""
 
 from __future__ import annotations
 
