@@ -19,7 +19,7 @@ from hypercache.cli.transfer_progress import MERGE_OPTION, reported_transfer
 from hypercache.client.servers import display_address, parse_servers
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.transfer.files import import_files
-from hypercache.transfer.loader import Loader, databases_of
+from hypercache.transfer.loader import Loader
 from hypercache.transfer.notifications.importer import NotificationImporter
 from hypercache.transfer.notifications.subscription import EVENTS, TRACKING
 from hypercache.transfer.progress import publishing
@@ -94,7 +94,7 @@ def _confirm_replacement(options: dict[str, Any]) -> None:
     """Ask at a terminal, where the command may come from the shell's history."""
     # The import reports a target that is out of reach.
     with suppress(TransferError, ConfigurationError), connect(dict(options)) as target:
-        if keys := sum(map(Loader(target, Report()).key_count, databases_of(target))):
+        if keys := Loader(target, Report()).total_key_count():
             click.echo(f"--replace deletes the {keys:,} keys of {target.name}", err=True)
             confirm_loss()
 

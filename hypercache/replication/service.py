@@ -129,7 +129,6 @@ class Replication:
             boot=boot if was_member else 0,
             clock=clock,
             wall=wall,
-            is_watched=lambda: not self.copies.is_settled,
         )
         # It must see each ring change before the handovers do.
         self.failover = Failover(
@@ -168,7 +167,7 @@ class Replication:
         self.copies: Copies = Copies(
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
         )
-        self.non_members.applying.subscribe(self.copies.on_foreign_change)
+        self.non_members.watch(lambda: not self.copies.is_settled, self.copies.on_foreign_change)
         self.branches = BranchWatch(self.copies, self.replicator, state)
         self._relay = Relay(self.anti_entropy, self._clock)
         self.gate: CopyGate = CopyGate(

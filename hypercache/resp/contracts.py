@@ -233,6 +233,9 @@ class Barrier(Protocol):
         node has sent.
         """
 
+    def wait_for_importers(self, done: Callable[[], None]) -> None:
+        """Like `wait`. The members also wait for the last commands of the importers that they have disconnected."""
+
 
 class ReplyFence(Protocol):
     """Confirms replies after a stall or a long script. Implemented by `hypercache.cluster.fences.reply_fence.ReplyFence`."""

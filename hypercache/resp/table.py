@@ -163,6 +163,7 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
             otherwise "".
         databases: if it may access other numbered stores, returns a request's arguments that are their numbers.
         may_span: whether it may need several slots or stores at one node (`hypercache.resp.execution.atomicity`).
+        may_write: whether it is a write, or a script that may write.
         sees_queues: whether it may show or remove the elements that blocked clients wait for, so that it must run after them.
         between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
         syntax: its arguments for COMMAND DOCS, in the notation of `hypercache.resp.metadata.syntax`.
@@ -242,6 +243,7 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
     timeout: float = 0.0
     is_async: bool = False
     may_publish: bool = False  # whether it may publish a message on the node to which it is forwarded
+    may_write: bool = False
     takes_data: bool = False  # whether it may remove data that blocked clients wait for
     adapt_reply: Callable[[Session, bytes], bytes] | None = None
 
@@ -281,6 +283,7 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
         has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
         reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
         self.may_publish = self.runs_script or MAY_PUBLISH in self.traits
+        self.may_write = "write" in self.flags or (self.runs_script and "readonly" not in self.flags)
         self.may_span = has_atomic_keys or reaches_further or RUNS_TRANSACTION in self.traits
 
     def inherit_traits(self, replaced: Command) -> None:

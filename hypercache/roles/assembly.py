@@ -278,6 +278,8 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
     )
     server = make_server(env, clients, keyspace, process, sections, **services)
     share_parameters(env, server, cluster.port)
+    watch = server.admission.write_watch
+    replication.non_members.watch(lambda: watch.is_on, lambda store, _: watch.notice_store(store, "a program on the cluster port"))
     hold_script_changes(server, replication.changes)
     consensus.serve(server)
     routing.serve(server)

@@ -47,3 +47,5 @@ IMPORT_LARGE_KEY_BYTES: Final = 64 * KIB
 IMPORT_LARGE_KEYS_SHARE: Final = 0.05
 # How long it waits after Ctrl-C for the source's writers to stop, before it fails.
 IMPORT_STOP_SECONDS: Final = 10.0
+# A source that has this many times fewer keys than its earlier copy was probably emptied, and does not replace that copy.
+SHRINKAGE_FACTOR: Final = 10

@@ -148,6 +148,10 @@ class Loader:
         call(self.target, "SELECT", store)
         return int(call(self.target, "DBSIZE"))
 
+    def total_key_count(self) -> int:
+        """Return the number of keys in all databases."""
+        return sum(map(self.key_count, databases_of(self.target)))
+
     def select(self, store: int | str) -> None:
         """Send the following keys to a database or a named store."""
         if store == self.selected:

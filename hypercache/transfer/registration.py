@@ -1,4 +1,4 @@
-"""An import's entry in the target: its checkpoint, its client name, and import mode."""
+"""An import's entry in the target: its checkpoint, its client name, import mode, and the watch for other writers."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import TransferError
-from hypercache.resp.state._write_watch import IMPORTER_PREFIX, OFF
-from hypercache.transfer._guards import set_watch
+from hypercache.resp.state._write_watch import IMPORT_WATCH, IMPORTER_PREFIX, OFF
 from hypercache.transfer.checkpoint import CHECKPOINT_KEY, CHECKPOINT_STORE, Checkpoint, ImportRunningError
 from hypercache.transfer.connection import ConnectionLostError, ReplyError
 from hypercache.transfer.retry import attempts, call, check_available
@@ -98,6 +97,17 @@ class Registration:
         if self.has_mode and not self.is_mode_on():
             self.has_written = False
             raise TransferError("import mode was turned off at the target, which gives up the import; the target keeps its keys")
+
+    def watch_state(self) -> str:
+        """Return the value of `IMPORT_WATCH`; `OFF` if the target lacks it."""
+        reply = self._connection.attempt("CONFIG", "GET", IMPORT_WATCH)
+        check_available(self._connection, reply)
+        return reply[1].decode() if isinstance(reply, list) and reply else OFF
+
+    def set_watch(self, state: str) -> None:
+        """Change `IMPORT_WATCH` on all members, if the target has it."""
+        command = ("HYPERCACHE.CONFIG", "RESET", IMPORT_WATCH) if state == OFF else ("CONFIG", "SET", IMPORT_WATCH, state)
+        check_available(self._connection, self._connection.attempt(*command))
 
     def checkpoints(self) -> dict[str, Checkpoint]:
         """Return the stored checkpoints, by client name."""
@@ -244,6 +254,6 @@ class Registration:
             if self.has_mode:
                 call(self._connection, "CONFIG", "SET", "import-mode", "no")
             if self._connections.is_tracked and self._has_store():
-                set_watch(self._connection, OFF)
+                self.set_watch(OFF)
                 call(self._connection, "HYPERCACHE.STORE", "DROP", CHECKPOINT_STORE)
         self.has_mode = self.must_unregister = False

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 import secrets
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
-
-from msgspec.structs import replace
 
 from hypercache.cluster_state.state import Import
 from hypercache.errors import TransferError
-from hypercache.resp.state._write_watch import WATCHING, WRITTEN
-from hypercache.transfer._guards import UNFINISHED, record_import, set_watch, watch_state
+from hypercache.transfer._guards import Guards
 from hypercache.transfer._limits import (
     IMPORT_ABANDONED_SECONDS,
     IMPORT_CONFIRM_BYTES,
@@ -40,11 +37,6 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 _REPLICAS_SECONDS: Final = 10.0
-_WRITTEN: Final = "another client has written to the target"
-_CHOICES: Final = "pass --merge to a new run to overwrite those of the same name; --replace would delete them all"
-_ONLY_COPY: Final = "keep those keys, or check --from and --url for a swap; --merge would overwrite some, and --replace delete all"
-_SHRINKAGE_FACTOR: Final = 10
-"""A source that has this many times fewer keys than its copy was probably emptied."""
 
 
 class Target:
@@ -63,10 +55,8 @@ class Target:
         self._on_fault = on_fault
         self._has_flushed = False  # whether this import may have moved a floor since the last confirmation
         self._restarts = 0
-        self._source = Import("")
-        self._replaces = False  # whether keys may be deleted although nothing shows that they are this import's
         self._is_emptying_due = False
-        self._is_stopped = False  # by `kept`
+        self.guards = Guards(self._connections, self._registration, report, self.retry)
 
     @property
     def loader(self) -> Loader:
@@ -141,7 +131,7 @@ class Target:
             source: what the cluster is to know of the source.
             size: that of its files.
         """
-        self._source, self._replaces = source or Import(sources[0]), replaces
+        self.guards.source, self.guards.replaces = source or Import(sources[0]), replaces
         self._registration.replays = replays
         cluster = self.retry(self._connections.first_report)
         self._connections.is_tracked = bool(cluster.nodes)
@@ -154,18 +144,11 @@ class Target:
         previous = next((each for each in earlier.values() if is_unfinished and not cluster.was_flushed_since(each.cluster)), None)
         if previous is not None and previous.replaces:
             # The same command is repeated. Its option has been used.
-            self._replaces = replaces = False
+            self.guards.replaces = replaces = False
             self._checkpoint.replaces = True
         if replaces or (previous is not None and merge and not (replays and (previous.merges or previous.positions))):
             previous = None
-        if previous is not None and not (merge or previous.merges) and self._watch() == WRITTEN:
-            error = self.kept(f"{_WRITTEN} since an earlier run of this import")
-            self._report.advice += ", after CONFIG SET import-mode no" * previous.replaces
-            raise error
-        if previous is not None and not merge and size < previous.size:
-            raise self.kept("the file has shrunk since an earlier run of this import", is_only_copy=True)
-        if previous is None and not (merge or replaces):
-            self._require_empty()
+        self.guards.check_target(previous, merge=merge, size=size)
         if merge and not replays:
             # Such imports may run in parallel.
             self.loader.part_salt = secrets.token_bytes(8)
@@ -181,7 +164,8 @@ class Target:
             self._inherit_omissions(previous)
             # It may have reconnected just before it was replaced.
             self.retry(lambda: self._registration.require_ended(earlier))
-        self._set_guards(previous)
+        self.guards.start(previous)
+        self._is_emptying_due = replaces
         return self._checkpoint.positions if self._registration.has_written else None
 
     def _take_over(self, previous: Checkpoint) -> None:
@@ -192,84 +176,12 @@ class Target:
         can_resume = self._checkpoint.cluster.has_data_of(previous.cluster) and self.retry(self._registration.is_mode_on)
         self._checkpoint.positions = previous.positions if can_resume else {}
 
-    def _set_guards(self, previous: Checkpoint | None) -> None:
-        if self.merges and self._watch() == WATCHING:
-            # The keys of a merge are not those of the import that watches.
-            self.retry(lambda: set_watch(self.connection, WRITTEN))
-        elif previous is None and not self.merges and self.is_registered:
-            self.retry(lambda: set_watch(self.connection, WATCHING))
-            if not self._replaces:
-                # A client may have written since the first check.
-                self._require_empty()
-            self.retry(self.require_only_writer)
-        elif previous is not None and not (
-            self.merges or previous.is_guarded or 0 <= self._source.keys < self.retry(self._key_count)
-        ):
-            # After an import by an earlier release, only a surplus of keys shows that others have written.
-            self.retry(lambda: set_watch(self.connection, WATCHING))
-        self._is_emptying_due = self._replaces
-        self._record(UNFINISHED)
-
-    def _record(self, shortfall: str) -> None:
-        record = replace(self._source, shortfall=shortfall)
-        if self.is_registered:
-            self.retry(lambda: record_import(self.connection, record))
-        elif self._connections.is_tracked and self.merges and not self._registration.replays:
-            # Such a merge has no checkpoint, and needs no majority. Any other import without one has found none.
-            with suppress(ConnectionLostError):
-                record_import(self.connection, record)
-
-    def _watch(self) -> str:
-        return self.retry(lambda: watch_state(self.connection))
-
-    def _key_count(self) -> int:
-        return sum(map(self.loader.key_count, databases_of(self.connection)))
-
-    def _require_empty(self) -> None:
-        used = self.retry(lambda: next(filter(self.loader.key_count, databases_of(self.connection)), None))
-        if used is not None:
-            raise self.kept(f"database {used} of {self.connection.name} has keys")
-        self.retry(lambda: self.loader.select(0))
-
-    def kept(self, cause: str, *, is_only_copy: bool = False) -> TransferError:
-        """Return the error of an import that stops, because going on could destroy keys of the target."""
-        keys, source = self.retry(self._key_count), "" if self._source.keys < 0 else f", and the source had {self._source.keys:,}"
-        if is_only_copy:
-            cause += ", so the target may have the only copy"
-        self._report.advice = _ONLY_COPY if is_only_copy or (keys and not self._source.keys) else _CHOICES
-        self._is_stopped = True
-        return TransferError(f"{cause}; the target keeps its {keys:,} keys{source}")
-
-    def count_source(self, keys: int) -> None:
-        """Note how many keys the source has now."""
-        self._source = replace(self._source, keys=keys)
-
-    def require_only_writer(self) -> None:
-        """Raise TransferError if another client has written to the databases, unless this is a merge. It survives no fault."""
-        if self.is_registered and not self.merges and watch_state(self.connection) == WRITTEN:
-            raise self.kept(f"{_WRITTEN}, so the import has stopped")
-
-    def require_own_keys(self, cause: str, *, needs_source: bool = False) -> None:
-        """Raise TransferError unless keys may be deleted in bulk, because all are this import's. It survives no fault.
-
-        With ``needs_source``, the last `count_source` must not be close to 0. A merge passes: it deletes no keys of others.
-        """
-        self.require_only_writer()
-        if self.merges or self._replaces or not (keys := self._key_count()):
-            return
-        is_watched = watch_state(self.connection) == WATCHING
-        if is_watched and not (needs_source and 0 <= self._source.keys * _SHRINKAGE_FACTOR < keys):
-            return
-        self._registration.has_written = False
-        doubt = "the source was emptied" if is_watched else "the import cannot tell who has written to the target"
-        raise self.kept(f"{cause}, and {doubt}", is_only_copy=is_watched)
-
     def adopt(self, histories: dict[str, set[str]]) -> None:
         """Record what is about to be copied. If the data that was copied before is not part of it, give up the import."""
         current = set().union(*histories.values())
         if self._registration.has_written and any(map(current.isdisjoint, self._checkpoint.histories.values())):
             self._registration.has_written = False
-            raise self.kept("the source has restarted, or lost a server", is_only_copy=True)
+            raise self.guards.kept("the source has restarted, or lost a server", is_only_copy=True)
         self.set_histories(histories)
 
     def set_histories(self, histories: dict[str, set[str]]) -> None:
@@ -284,12 +196,12 @@ class Target:
         self._restarts += 1
         self._checkpoint.positions = {}
         if self._checkpoint.merges:
-            raise self.kept(f"{cause}, and a merge cannot start again by itself")
+            raise self.guards.kept(f"{cause}, and a merge cannot start again by itself")
         if self._restarts > IMPORT_RESTARTS_MAX_COUNT:
             raise TransferError(f"{cause}; the import has already started again {IMPORT_RESTARTS_MAX_COUNT} times")
         self._checkpoint.cluster = ClusterReport()
         self._reconnect(cause)
-        self.retry(lambda: self.require_own_keys(str(cause), needs_source=not empties))
+        self.retry(lambda: self.guards.require_own_keys(str(cause), needs_source=not empties))
         self._report.start_over(str(cause))
         self._is_emptying_due = True
         if empties:
@@ -299,7 +211,7 @@ class Target:
         """Delete the keys that `begin` or `start_over` has left for the time when the source delivers."""
         if self._is_emptying_due:
             self.retry(self._empty)
-            self._is_emptying_due, self._checkpoint.replaces = False, self._checkpoint.replaces or self._replaces
+            self._is_emptying_due, self._checkpoint.replaces = False, self._checkpoint.replaces or self.guards.replaces
             self.retry(self._registration.save)
 
     def load(
@@ -326,8 +238,6 @@ class Target:
 
     def will_write(self, *, flushes: bool) -> None:
         """Announce commands. ``flushes`` says whether one of them flushes or swaps databases."""
-        if flushes:
-            self.require_only_writer()
         self._registration.has_written = True
         self._has_flushed |= flushes
 
@@ -347,7 +257,6 @@ class Target:
         self._registration.require_mode()
         self._accept(cluster)
         self._has_flushed = False
-        self.require_only_writer()
 
     def record(self, positions: dict[str, Position]) -> None:
         """Store the positions from which the next run can resume."""
@@ -390,8 +299,7 @@ class Target:
             )
         for each in self._connections.silent:
             self._report.omit(f"{each.name} stopped responding and may still run old commands; kill it, and run hypercache compare")
-        self._source = replace(self._source, offsets=self._source.offsets | (offsets or {}))
-        self._record("has left out data" if self._report.omitted else "")
+        self.guards.finish(offsets or {})
         self.retry(self._registration.leave if self._registration.group and is_exact else self._registration.unregister)
         return is_exact and not self._report.omitted
 
@@ -399,12 +307,12 @@ class Target:
         """Close the connections. The checkpoint remains if the next run can use it, and import mode if that run can resume."""
         is_kept = bool(self._registration.saved) and self._registration.has_written
         if is_kept and self._checkpoint.positions:
-            how, effect = (" with --merge", ", which overwrites keys of the same name") if self._is_stopped else ("", "")
+            how, effect = (" with --merge", ", which overwrites keys of the same name") if self.guards.has_stopped else ("", "")
             self._report.advice = (
                 f"run the import again{how} within {IMPORT_ABANDONED_SECONDS / 60:.0f} minutes to continue{effect}, "
                 "or give it up with CONFIG SET import-mode no"
             )
-        elif is_kept and not (self._checkpoint.merges or self._is_stopped):
+        elif is_kept and not (self._checkpoint.merges or self.guards.has_stopped):
             self._report.advice = "the target has only part of the data; run the import again"
             if self.has_mode:
                 self._connections.on_new_connection(self._registration.suspend)
@@ -448,7 +356,6 @@ class Target:
         self._registration.require_mode()
         self._registration.save()
         for number in databases_of(self.connection):
-            self.require_only_writer()
             self.loader.select(number)
             self._has_flushed = True
             call(self.connection, "FLUSHDB")
@@ -467,11 +374,14 @@ class Target:
                     is_replaced = not self._registration.introduce()
                     cluster = self._connections.cluster_report()
                     self._connections.learn_addresses()
+                    is_written = self.guards.has_other_writer()
                 except TransferError as error:
                     failure = error
                     continue
                 if is_replaced:
                     raise self._registration.replaced()
+                if is_written:
+                    raise self.guards.stopped()
                 if self._registration.has_written and not self._connections.is_tracked and not isinstance(cause, StartOverError):
                     raise StartOverError(str(cause))
                 self._accept(cluster)
@@ -487,7 +397,7 @@ class Target:
             raise StartOverError("the target may have lost all copies of some keys")
         if cluster.was_flushed_since(before) and not self._has_flushed:
             self._registration.has_written = False
-            raise self.kept("a database of the target was flushed during the import")
+            raise self.guards.kept("a database of the target was flushed during the import")
         self._count_evictions(cluster.evicted_since(before))
 
     def _count_evictions(self, count: int) -> None:

@@ -1,5 +1,7 @@
 """While an import watches, the first write of another client to a database changes ``import-watch`` on all members."""
 
+import random
+
 import pytest
 
 from tests.harness.simulated import SimulatedCluster
@@ -34,12 +36,20 @@ WRITES = (
     "SELECT own; GET a; SELECT 0; SET a 1",
     "MULTI; INCR a; EXEC",
     "SELECT own; MULTI; SELECT 0; INCR a; EXEC",
+    "MULTI; INCR a; SELECT own; EXEC",
     "EVAL return 1 a",
     "FLUSHDB",
     "SELECT own; FLUSHALL",
     "SELECT own; SWAPDB 0 2",
 )
-OTHERS = ("GET a; SCAN 0; DUMP a", "PUBLISH channel text", "SELECT own; SET a 1; FLUSHDB", "EVAL_RO return 1 a")
+OTHERS = (
+    "GET a; SCAN 0; DUMP a",
+    "PUBLISH channel text",
+    "SELECT own; SET a 1; FLUSHDB",
+    "EVAL_RO return 1 a",
+    "MULTI; SET a 1; DISCARD",
+    "MULTI; SELECT own; SET a 1; EXEC",
+)
 
 
 @pytest.mark.medium
@@ -73,6 +83,27 @@ def test_write_that_was_sent_before_the_watch_counts(is_proxy):
         watch(cluster)
         assert states(cluster) == {state}
         cluster.run(2.0)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.medium) for each in range(1, 4))])
+def test_no_deletion_by_the_importer_follows_an_acknowledged_write(seed):
+    rng, cluster = random.Random(seed), new_cluster()
+    members = [1, 2, 3, cluster.add_proxy()]
+    for attempt in range(25):
+        for one in members:
+            for other in (each for each in members if each > one):
+                cluster.slow_down(rng.choice([0.001, 0.01, 0.1]), [one], [other])
+        database, key = rng.choice([0, 1]), f"key:{attempt}"
+        importer, application = (cluster.client(rng.choice(members), database) for _ in range(2))
+        importer.ask("CLIENT", "SETNAME", "hypercache-import-1")
+        watch(cluster)
+        application.send("SET", key, "new")
+        cluster.run(rng.choice([0, 0.001, 0.005, 0.02, 0.05]))
+        if not importer.is_closed:
+            importer.send(*rng.choice([("FLUSHDB",), ("DEL", key)]))
+        cluster.run(1.0)
+        assert application.replies.pop() == b"OK"
+        assert (application.ask("GET", key), importer.is_closed) == (b"new", True), attempt
 
 
 def test_imports_are_recorded_and_forgotten_through_a_proxy():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -9,12 +10,15 @@ from click.testing import CliRunner
 
 from hypercache.cli import main
 from hypercache.errors import TransferError
+from hypercache.transfer._guards import Guards
 from hypercache.transfer.connection import Connection, Server
 from hypercache.transfer.loader import Loader
 from hypercache.transfer.psync.source import Source
 from hypercache.transfer.target import Target
-from tests.conftest import wait_until
-from tests.transfer.data import hypercache
+from hypercache.wire import Operation
+from hypercache.wire.messages import ReplicateData
+from tests.conftest import PATIENCE_SECONDS, wait_until
+from tests.transfer.data import connect, hypercache
 from tests.transfer.notifications import support
 from tests.transfer.sources import info
 from tests.transfer.test_follow import importing, interrupted, run, source_server, url
@@ -77,6 +81,49 @@ def test_write_just_before_a_deletion_in_bulk_prevents_it(source, port, monkeypa
         with pytest.raises(TransferError, match="another client has written"):
             follow()
     assert_writes_are_kept(port)
+
+
+def test_write_between_the_check_and_a_flush_prevents_it(source, port, monkeypatch):
+    require_own_keys = Guards.require_own_keys
+
+    def switch_afterwards(*arguments, **options):
+        require_own_keys(*arguments, **options)
+        switch_application(port)
+
+    with importing(source, port) as follow:
+        monkeypatch.setattr(Guards, "require_own_keys", switch_afterwards)
+        run(source, "FLUSHALL")
+        with pytest.raises(TransferError, match="another client has written"):
+            follow()
+    assert_writes_are_kept(port)
+
+
+def write_by_script(node):
+    with connect(node.resp_port) as client:
+        client.execute_command("HYPERCACHE.STORE", "CREATE", "own")
+        client.execute_command("SELECT", "own")
+        client.eval("redis.call('SET', 'own', 1)", 0)
+        assert run(node.resp_port, "CONFIG GET import-watch")[1] == b"yes"
+        client.eval("redis.call('SELECT', 0); redis.call('SET', 'new', 1)", 0)
+
+
+def write_by_cluster_port(node):
+    with socket.create_connection(("127.0.0.1", node.cluster_port), PATIENCE_SECONDS) as link:
+        for store, state in (("own", b"yes"), ("", b"written")):
+            link.sendall(ReplicateData(Operation.SET, 0, store, b"new", b"1").encode_frame())
+            assert link.recv(1024)
+            assert run(node.resp_port, "CONFIG GET import-watch")[1] == state
+
+
+@pytest.mark.parametrize("write", [write_by_script, write_by_cluster_port])
+def test_write_that_is_no_command_on_a_database_stops_the_import(source, start_node, write):
+    node = start_node()
+    with importing(source, node.resp_port) as follow:
+        write(node)
+        run(source, "FLUSHALL")
+        with pytest.raises(TransferError, match="another client has written"):
+            follow()
+    assert run(node.resp_port, "GET new") == b"1"
 
 
 @pytest.mark.parametrize("kind", ["tracking", "events"])

@@ -22,7 +22,7 @@ from hypercache.limits import SUSPICION_PAUSE_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.wire import Capability, NodeType
-from hypercache.wire.messages import Barrier, BarrierPassed
+from hypercache.wire.messages import Barrier, BarrierPassed, ImportBarrier
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,7 +45,7 @@ def serves_clients(link: PeerLink) -> bool:
 class _Round(msgspec.Struct, eq=False):
     """The callers that share one request to each member."""
 
-    request: Barrier
+    request: Barrier | ImportBarrier
     callbacks: list[Callable[[], None]]
     deadline: float
     pending: dict[int, PeerLink]  # the members that have not responded, each with the link that carries the request
@@ -78,7 +78,7 @@ class ClusterBarrier:
         # A live member sends a message at least every 2 heartbeat intervals.
         self._silence_max = SUSPICION_PAUSE_SECONDS + 2 * heartbeat
         self._links: dict[int, PeerLink] = {}
-        self._queued: dict[Barrier, list[Callable[[], None]]] = {}
+        self._queued: dict[Barrier | ImportBarrier, list[Callable[[], None]]] = {}
         self._rounds: dict[_Round, None] = {}
         self._suspects: dict[int, float] = {}  # the time of the last message from each suspected member
         self._checking = False
@@ -104,9 +104,16 @@ class ClusterBarrier:
         Cache nodes also apply the log up to ``index``, and all members wait for the cluster state ``version``. With
         ``near_caches``, proxies first receive the invalidations that any node has sent them.
         """
+        self._queue(Barrier(index, version, near_caches), done)
+
+    def wait_for_importers(self, done: Callable[[], None]) -> None:
+        """Like `wait`. The members also wait for the last commands of the importers that they have disconnected."""
+        self._queue(ImportBarrier(), done)
+
+    def _queue(self, request: Barrier | ImportBarrier, done: Callable[[], None]) -> None:
         if not self._queued:
             self._clock.callLater(0, self._start_rounds)
-        self._queued.setdefault(Barrier(index, version, near_caches), []).append(done)
+        self._queued.setdefault(request, []).append(done)
 
     def handler(self) -> FunctionHandler:
         """Return the handler for Barrier requests."""

@@ -36,13 +36,11 @@ class _Delayed(NamedTuple):
 class NonMemberGate:
     """The links' limit on pending responses limits the changes that wait. ``dispatch`` logs and sends the applied changes.
 
-    ``boot`` is this node's boot number if it was a member before, otherwise 0. While ``is_watched`` returns true, `applying` gets
-    every change.
+    ``boot`` is this node's boot number if it was a member before, otherwise 0.
 
     Attributes:
         has_changes: whether this boot has received a non-member's change while it did not hold all slots.
         report_due: notified when that becomes true.
-        applying: called with the store and the slot of a change before it is applied.
     """
 
     def __init__(
@@ -54,10 +52,9 @@ class NonMemberGate:
         boot: int,
         clock: IReactorTime,
         wall: Callable[[], float],
-        is_watched: Callable[[], bool] = bool,
     ) -> None:
-        self.applying: Listeners[[str, int]] = Listeners()
-        self._is_watched = is_watched
+        self._applying: Listeners[[str, int]] = Listeners()
+        self._watches: list[Callable[[], bool]] = []
         self.has_changes = False
         self.report_due: Listeners[[]] = Listeners()
         self._ring = ring
@@ -71,6 +68,11 @@ class NonMemberGate:
         self._delayed_keys: set[bytes] = set()  # a key's later changes must not overtake
         self._waiters = Waiters(clock)
 
+    def watch(self, is_watching: Callable[[], bool], on_change: Callable[[str, int], None]) -> None:
+        """Call ``on_change`` with the store and the slot before each change is applied, at least while ``is_watching``."""
+        self._watches.append(is_watching)
+        self._applying.subscribe(on_change)
+
     def stop(self) -> None:
         """End the wait of all changes."""
         self._waiters.stop()
@@ -81,7 +83,7 @@ class NonMemberGate:
 
     def admits_all(self) -> bool:
         """Note that a non-member has sent a change. Return True if no change has to wait."""
-        return self._delays_nothing() and not self._is_watched()
+        return self._delays_nothing() and not any(is_watching() for is_watching in self._watches)
 
     def is_delaying(self, key: bytes) -> bool:
         """Return True if a change of a key waits."""
@@ -91,7 +93,7 @@ class NonMemberGate:
         self, message: ReplicateData, now_ms: int, apply: Callable[[int], ReplicateResponse]
     ) -> ReplicateResponse | Deferred[ReplicateResponse]:
         """Call ``apply`` with the time, now or later, and return its response. That is RETRY_LATER if the record takes too long."""
-        self.applying(message.store or "default", slot_of(message.key))
+        self._applying(message.store or "default", slot_of(message.key))
         if self._delays_nothing() or (message.key not in self._delayed_keys and self._holds(message)):
             return apply(now_ms)
         delayed = _Delayed(apply, Deferred())

@@ -97,7 +97,7 @@ def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bo
 
 def note_write(session: Session, entry: Command) -> None:
     """Record a local command for a later WAIT, if it is a write or a script that may write."""
-    if "write" in entry.flags or (entry.runs_script and "readonly" not in entry.flags):
+    if entry.may_write:
         session.writes.wrote(session.store.name)
 
 

@@ -70,7 +70,7 @@ class Executor:
         self._replies: list[bytes] = []
         # The next command, if it must go to a Raft log or the router.
         self._head: Command | None = None
-        # Starts the wait of the next command, if it is throttled, or needs an unsharded store or subscriber counts first.
+        # Starts the wait of the next command, if it is throttled, stops an import, or needs unsharding or subscriber counts.
         self._switch: Callable[[Callable[[str | None], None]], None] | None = None
         # Mask of the selected store's slots that run locally; None if all do.
         self._owned: Sequence[int] | None = None
@@ -127,8 +127,6 @@ class Executor:
         if session.channels and session.in_subscriber_mode and ALLOW_SUBSCRIBED not in entry.traits:
             allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             return self._refuse(entry, f"ERR Can't execute '{entry.name}': {allowed}")
-        if session.server.admission.write_watch.is_on:
-            session.server.admission.write_watch.observe(session, entry)
         return entry
 
     def _execute(self, request: list[bytes]) -> bytes | None:
@@ -140,7 +138,8 @@ class Executor:
         server = self._session.server
         if server.halts and self._must_wait(entry, request):
             return None
-        if entry.may_span or server.channels.has_stale_counts or server.admission.throttle is not None:
+        admission = server.admission
+        if entry.may_span or server.channels.has_stale_counts or admission.throttle is not None or admission.write_watch.is_on:
             self._switch = self._switch_for(entry, request)
             if self._switch is not None:
                 return None
@@ -162,7 +161,9 @@ class Executor:
 
     def _switch_for(self, entry: Command, request: list[bytes]) -> Callable[[Callable[[str | None], None]], None] | None:
         """Return the function that starts a command's wait (see `_switch`); None if it may run."""
-        throttle = self._session.server.admission.throttle
+        throttle, watch = self._session.server.admission.throttle, self._session.server.admission.write_watch
+        if watch.is_on and (start := watch.delay(self._session, entry)) is not None:
+            return start
         if throttle is not None and (start := throttle.delay(self._session, entry, request)) is not None:
             return start
         auto, channels = self._session.server.auto_sharding, self._session.server.channels
@@ -355,17 +356,17 @@ class Executor:
         rights = session.account.permissions
         if not session.authenticated or (rights is not None and rights.denial(entry, request, session.store.name) is not None):
             return None
-        if session.server.admission.write_watch.is_on:
-            session.server.admission.write_watch.observe(session, entry)
         return entry
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""
         if self._session.store.log is not None and (entry.runs_script or IS_BATCH in entry.traits):
             return True
+        throttle, watch = self._session.server.admission.throttle, self._session.server.admission.write_watch
+        if watch.is_on and watch.delays(self._session, entry):
+            return True
         if entry.may_span and self._switch_for(entry, request) is not None:
             return True
-        throttle = self._session.server.admission.throttle
         if throttle is not None and throttle.delay(self._session, entry, request) is not None:
             return True
         if entry.is_async:

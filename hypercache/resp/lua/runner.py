@@ -365,6 +365,9 @@ class Scripting:
             if run.owned is not None or self._owned(session) is not None or not all(map(_is_plain, (run.store, session.store))):
                 session.store = run.store
                 return False
+            if not (run.reads_only or session.keyspace.numbers_of(run.store.name)):
+                # A script that starts in a database was noticed then.
+                self._server.admission.write_watch.notice_store(session.store.name, f"a script of client {run.caller.address}")
             run.store, self._has_selected = session.store, True
         return True
 

@@ -1,13 +1,17 @@
-"""Notices the first write of another client during an import (docs/internals/import.md, "Other writers")."""
+"""Stops an import at the first write of another client (docs/internals/import.md, "Other writers")."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.resp.metadata.traits import IS_BATCH, RUNS_TRANSACTION
+from hypercache.resp.execution.atomicity import selected_by
+from hypercache.resp.metadata.traits import IS_BATCH, RUNS_TRANSACTION, SELECTS_STORE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.session import Session
@@ -23,54 +27,117 @@ OFF: Final = "no"
 WATCHING: Final = "yes"
 WRITTEN: Final = "written"
 
+_POLL_SECONDS: Final = 0.002
+
 
 class WriteWatch:
     """The parameter `IMPORT_WATCH` of one member. The member that a client is connected to changes it to `WRITTEN`.
 
-    The new value is saved, and sent to the other members, before the write runs. So no member has the write without the value.
+    A member that takes this value disconnects its importers, once their running commands have ended.
+    The writes of other clients wait until all members have done so.
     """
 
-    def __init__(self, server: ServerContext) -> None:
+    def __init__(self, server: ServerContext, clock: IReactorTime | None) -> None:
         self._server = server
+        self._clock = clock
+        self._importers: list[Session] = []  # those that have been stopped, until their connections close
         self.state = OFF
-        self.is_on = False  # whether `state` is `WATCHING`
-        # Saves and sends the new value. It gets the client's address and the name of its command.
-        self.on_written: Callable[[str, str], None] = lambda address, name: None
+        self.is_on = False  # whether writes must wait: at `WATCHING`, and at `WRITTEN` until all members have that value
+        # Saves and sends the new value. It gets a description of the writer.
+        self.on_written: Callable[[str], None] = lambda writer: None
 
     def set_state(self, state: str) -> None:
         """Change `state` on this member. Raises ValueError for an unknown one."""
         if state.lower() not in (OFF, WATCHING, WRITTEN):
             raise ValueError(f"argument(s) must be one of the following: {OFF}, {WATCHING}, {WRITTEN}")
-        self.state, was_on = state.lower(), self.is_on
-        self.is_on = self.state == WATCHING
-        if self.is_on != was_on:
+        self.state, before = state.lower(), self.state
+        if self.state == before:
+            return
+        self._turn(is_on=self.state != OFF)
+        if self.state == WRITTEN:
+            self._stop_importers()
+        elif self.state == WATCHING:
+            # A blocked command writes when the import serves it.
+            for session in [each.session for each in self._server.clients if each.session.blocked is not None]:
+                if (entry := self._server.table.find(session.last_command.encode())) is not None:
+                    self.delay(session, entry)
+
+    def covers(self, session: Session) -> bool:
+        """Return whether a session's commands must pass `delays`, which the compiled core does not call."""
+        return _is_other_client(session) and bool(session.keyspace.numbers_of(session.store.name))
+
+    def delays(self, session: Session, entry: Command) -> bool:
+        """Return whether a command is a write of another client to a database, while `is_on`."""
+        if not _is_other_client(session):
+            return False
+        is_numbered = bool(session.keyspace.numbers_of(session.store.name))
+        if RUNS_TRANSACTION not in entry.traits or session.transaction is None:
+            return _writes_database(entry, is_numbered=is_numbered)
+        for each, request in session.transaction.queued:
+            if SELECTS_STORE in each.traits:
+                store = selected_by(session, request[1])
+                is_numbered = store is None or bool(session.keyspace.numbers_of(store.name))
+            elif _writes_database(each, is_numbered=is_numbered):
+                return True
+        return False
+
+    def delay(self, session: Session, entry: Command) -> Callable[[Callable[[str | None], None]], None] | None:
+        """Stop the import if a command `delays`. Return the function that starts the command's wait; None if it may run."""
+        if not self.delays(session, entry):
+            return None
+        self.notice(f"client {session.address} ({entry.name})")
+        return self._after_barrier if self.is_on else None
+
+    def notice_store(self, name: str, writer: str) -> None:
+        """Like `notice`, for a write to a store, which may not be a database."""
+        if self.state == WATCHING and self._server.keyspace.numbers_of(name):
+            self.notice(writer)
+
+    def notice(self, writer: str) -> None:
+        """Stop the import, if one is watching, for a write that is about to run and cannot wait."""
+        if self.state == WATCHING:
+            self.set_state(WRITTEN)
+            self.on_written(writer)
+
+    def after_importers(self, done: Callable[[], None]) -> None:
+        """Call ``done`` once the importers that `WRITTEN` has stopped here have no command on the way to another node."""
+        self._importers = [each for each in self._importers if not each.closing]
+        if self._importers and self._clock is not None:
+            self._clock.callLater(_POLL_SECONDS, self.after_importers, done)
+        else:
+            done()
+
+    def _stop_importers(self) -> None:
+        for client in [each for each in self._server.clients if each.session.name.startswith(_IMPORTER_PREFIX)]:
+            self._importers.append(client.session)
+            client.finish()
+        self._after_barrier(lambda _: None)
+
+    def _after_barrier(self, resume: Callable[[str | None], None]) -> None:
+        barrier, announced = self._server.cluster.barrier, partial(self._on_announced, resume)
+        if barrier is None or not barrier.has_peers:
+            announced()
+        else:
+            self.after_importers(partial(barrier.wait_for_importers, announced))
+
+    def _on_announced(self, resume: Callable[[str | None], None]) -> None:
+        self._turn(is_on=self.state == WATCHING)
+        resume(None)
+
+    def _turn(self, *, is_on: bool) -> None:
+        if is_on != self.is_on:
+            self.is_on = is_on
             self._server.choose_engine()
             for client in self._server.clients:
                 client.refresh_session()
-            # A blocked command writes when the import serves it.
-            for client in [each for each in self._server.clients if each.session.blocked is not None]:
-                if self.is_on and (entry := self._server.table.find(client.session.last_command.encode())) is not None:
-                    self.observe(client.session, entry)
-
-    def covers(self, session: Session) -> bool:
-        """Return whether a session's commands must pass `observe`, which the compiled core does not call."""
-        return _is_other_client(session) and bool(session.keyspace.numbers_of(session.store.name))
-
-    def observe(self, session: Session, entry: Command) -> None:
-        """Check a command that its user may run, while `is_on`."""
-        if RUNS_TRANSACTION in entry.traits and session.transaction is not None:
-            # Its commands may have been queued before the watch began.
-            entry = next((each for each, _ in session.transaction.queued if "write" in each.flags), entry)
-        may_write = "write" in entry.flags or (entry.runs_script and "readonly" not in entry.flags)
-        if not (may_write and _is_other_client(session)):
-            return
-        selected = (session.transaction is not None and session.transaction.selected) or session.store.name
-        changes_keys = entry.has_keys or entry.runs_script or entry.flushes or IS_BATCH in entry.traits
-        if entry.flushes == "all" or entry.databases is not None or (changes_keys and session.keyspace.numbers_of(selected)):
-            self.set_state(WRITTEN)
-            self.on_written(session.address, entry.name)
 
 
 def _is_other_client(session: Session) -> bool:
     is_client = session.client_id and not (session.forwarded or session.scripted)
     return bool(is_client) and not session.name.startswith(_IMPORTER_PREFIX)
+
+
+def _writes_database(entry: Command, *, is_numbered: bool) -> bool:
+    """Return whether a command may change the keys of a database. ``is_numbered`` says whether the selected store is one."""
+    changes_keys = entry.has_keys or entry.runs_script or entry.flushes or IS_BATCH in entry.traits or not entry.built_in
+    return entry.may_write and (entry.flushes == "all" or entry.databases is not None or bool(changes_keys and is_numbered))

@@ -30,7 +30,7 @@ class CommandAdmission:
         # Returns the error for the writes of a client's script to a store, or an empty string; None if no store refuses them.
         self.script_refusal: Callable[[Session, StoreLike], str] | None = None
         self.read_only = ReadOnlyStores(server, clock)
-        self.write_watch = WriteWatch(server)
+        self.write_watch = WriteWatch(server, clock)
         self.busy_primaries = BusyPrimaries(server)
         self.throttle: Throttle | None = None  # None while no write has to wait
         self.throttled_count = 0  # the connections and forwarded messages that wait for it

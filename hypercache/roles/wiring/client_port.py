@@ -16,6 +16,7 @@ from hypercache.cluster.clients.overrides import ClusterOverrides
 from hypercache.errors import ConfigurationError
 from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
+from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.plugin_loader.commands import checked_command
@@ -29,7 +30,7 @@ from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
 from hypercache.resp.snapshots import Snapshots
-from hypercache.resp.state._write_watch import IMPORT_WATCH
+from hypercache.resp.state._write_watch import IMPORT_WATCH, WriteWatch
 from hypercache.roles._limits import DRAIN_WORKERS_SECONDS
 from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout
 from hypercache.roles.settings.parameters import node_parameters
@@ -39,6 +40,7 @@ from hypercache.store.changed_keys import watch_key
 from hypercache.values.encoding_limits import Packing
 from hypercache.values.rdb_modules import Converters
 from hypercache.version import __version__
+from hypercache.wire.messages import BarrierPassed, ImportBarrier
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -164,14 +166,24 @@ def share_parameters(context: Environment, server: ServerContext, cluster_port: 
         own_id=context.identity.node_id,
         wall=context.wall,
     )
+    cluster_port.watch_links(overrides)
+    cluster_port.add_handler(overrides.handler(), _share_watch(server.admission.write_watch, overrides))
 
-    def on_written(address: str, name: str) -> None:
-        _log.warn("client {address} sends {command} during an import, which stops it", address=address, command=name)
+
+def _share_watch(watch: WriteWatch, overrides: ClusterOverrides) -> FunctionHandler:
+    """Let the watch of an import send its value, and return the handler for ImportBarrier."""
+
+    def on_written(writer: str) -> None:
+        _log.warn("{writer} writes during an import, which stops it", writer=writer)
         overrides.share([IMPORT_WATCH])
 
-    server.admission.write_watch.on_written = on_written
-    cluster_port.watch_links(overrides)
-    cluster_port.add_handler(overrides.handler())
+    def respond(*_: object) -> Deferred[BarrierPassed]:
+        response: Deferred[BarrierPassed] = Deferred()
+        watch.after_importers(lambda: response.callback(BarrierPassed()))
+        return response
+
+    watch.on_written = on_written
+    return FunctionHandler(ImportBarrier.TYPE, respond)
 
 
 async def close_clients_gracefully(clients: ClientFactory, clock: IReactorTime) -> None:

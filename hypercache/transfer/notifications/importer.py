@@ -199,7 +199,7 @@ class NotificationImporter:
         if not doubts:
             return True
         if ours - most:
-            self._target.retry(lambda: self._target.require_own_keys("the target has more keys than the source"))
+            self._target.retry(lambda: self._target.guards.require_own_keys("the target has more keys than the source"))
         self._note(f"compared all keys, because {doubts[0]}")
         has_writes = False
         for keys in _rounds(self._unequal_keys()):
@@ -285,8 +285,8 @@ class NotificationImporter:
 
     def _compare_because(self, cause: str) -> None:
         if self._target.merges:
-            raise self._target.kept(f"{cause}, and a merge cannot find the missed changes")
-        self._target.retry(lambda: self._target.require_own_keys(cause, needs_source=True))
+            raise self._target.guards.kept(f"{cause}, and a merge cannot find the missed changes")
+        self._target.retry(lambda: self._target.guards.require_own_keys(cause, needs_source=True))
         self._note(f"compared all keys, because {cause}")
         self._needs = "comparison"
 
@@ -312,7 +312,7 @@ class NotificationImporter:
         histories = {each.slots: each.history for each in self._source.all if each.history}
         # A primary that has given away its slots may be gone, but its keys are not.
         next(iter(histories.values()), set()).update(*(ids for slots, ids in self._histories.items() if slots not in histories))
-        self._target.count_source(self._polled_counts().total())
+        self._target.guards.count_source(self._polled_counts().total())
         self._target.adopt(histories)
         self._target.record({})
         self._histories = histories

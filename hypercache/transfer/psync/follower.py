@@ -173,7 +173,7 @@ class Follower:
         self._unconfirmed += changes
         with self._target.surviving():
             if flushes:
-                self._target.require_own_keys(f"the source ran {min(flushes).decode()}")
+                self._target.guards.require_own_keys(f"the source ran {min(flushes).decode()}")
             self._target.will_write(flushes=bool(flushes))
             self._replayer.send(changes)
 

@@ -157,7 +157,7 @@ class Replica:
                 self._followers, self._copied_slots = [], set()
                 # The target keeps its keys for as long as the source is unreachable.
                 self._topology.find_again(allows_open_slots=self._follows)
-                self._target.count_source(self._key_count())
+                self._target.guards.count_source(self._key_count())
                 self._target.adopt(self._topology.histories())
                 # It also keeps them until the source sends a snapshot.
                 self._target.start_over(cause, empties=False)

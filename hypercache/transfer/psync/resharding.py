@@ -60,7 +60,7 @@ def _acquire(follower: Follower, slots: set[int], target: Target) -> None:
     # No command in a stream would tell the next run which keys are stale.
     target.record({})
     keys = target.retry(lambda: list(keys_in(target, slots)))
-    target.retry(lambda: target.require_own_keys(SLOTS_MOVED))
+    target.retry(lambda: target.guards.require_own_keys(SLOTS_MOVED))
     follower.acquire(slots, keys)
 
 

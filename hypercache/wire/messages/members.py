@@ -117,8 +117,14 @@ class Barrier(Message, frozen=True, gc=False):
     near_caches: bool  # a proxy must have the invalidations that any node has sent so far
 
 
+class ImportBarrier(Message, frozen=True, gc=False):
+    """Asks for a response once the commands have ended of the importers that the sender's earlier messages have stopped."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x79, 0x77, True
+
+
 class BarrierPassed(Message, frozen=True, gc=False):
-    """Response to Barrier."""
+    """Response to Barrier and ImportBarrier."""
 
     TYPE = 0x77
 
