@@ -263,6 +263,7 @@ class Resume(_Tagged, frozen=True):
     """Passes RESUME on; answered by `Done`."""
 
     standing: Standing
+    is_checked: bool = False  # whether the sender has compared the `Inventory` of both sides, or has FORCE; release 0.5.0 does not
 
 
 class Remove(_Tagged, frozen=True):

@@ -174,15 +174,18 @@ class Pairing:
         return {each.role: each for each in (reply.inventory, await own(remote)) if each is not None}
 
     async def resume(self, name: str) -> None:
-        """Resume at both sides. The other one may be the one that is held."""
+        """Resume at both sides, after `require_complete_source` or with FORCE. The other one may be the one that is held."""
         await self._cluster.read()
         remote = self._cluster.remote(name)
-        await self._ask(remote, Resume(standing_of(remote)), REMOTE_SILENCE_SECONDS)
+        await self._ask(remote, Resume(standing_of(remote), is_checked=True), REMOTE_SILENCE_SECONDS)
         await self._cluster.update(name, partial(self._resumed, standing_of(remote)))
 
-    async def resume_for(self, request: Resume) -> Done:
-        """Resume because the other side does."""
+    async def resume_for(self, request: Resume, own: Callable[[Remote], Awaitable[Inventory]] | None = None) -> Done:
+        """Resume because the other side does. ``own`` counts this one."""
         await self._cluster.require_pair(request.standing)
+        if own is not None and not request.is_checked:
+            side = await own(self._cluster.remote_of(request.standing))
+            require_complete_source({side.role: side}, " at the cluster with the later release")
         await self._cluster.update(request.standing.name, partial(self._resumed, request.standing))
         return Done()
 
@@ -223,20 +226,31 @@ class Pairing:
             connection.close()
 
 
-def require_complete_source(sides: dict[Role, Inventory]) -> None:
-    """Raise RemoteError if RESUME would erase a former source in favor of a cluster that lacks its data."""
+def require_complete_source(sides: dict[Role, Inventory], where: str = "") -> None:
+    """Raise RemoteError if RESUME may erase a former source in favor of a cluster that lacks its data.
+
+    A side that runs release 0.5.0 is not in ``sides``. The hold of any other standby has named the source's loss, and RESUME as
+    the command that accepts it.
+    """
     source, standby = sides.get(Role.SOURCE), sides.get(Role.STANDBY)
-    if source is None or standby is None or not standby.hold_reason:
-        return
-    if not (source.is_certain and standby.is_certain):
-        raise RemoteError("the keys cannot be counted, because a node is starting or does not respond; try again")
-    cause = source.hold_reason.partition(";")[0] or ("" if source.keys else "the source is empty")
-    cause = cause or ("the source was flushed" if source.was_flushed else "")
-    if cause and standby.keys:
+    is_safe = standby is not None and (not standby.hold_reason or (standby.is_certain and not standby.keys))
+    if not is_safe and (cause := _doubt(source)):
+        ours, theirs = (f"{each.keys:,}" if each and each.is_certain else "an unknown number of" for each in (standby, source))
         raise RemoteError(
-            f"{cause}, so the standby may have the only copy: it has {standby.keys:,} keys, and the source {source.keys:,}; "
-            f"nothing has changed; {KEEP_OR_DELETE} with FORCE"
+            f"{cause}, so the standby may have the only copy: it has {ours} keys, and the source {theirs} keys; "
+            f"nothing has changed; {KEEP_OR_DELETE} with FORCE{where}"
         )
+
+
+def _doubt(source: Inventory | None) -> str:
+    """Return why a source may lack data that it once had; empty if nothing says so."""
+    if source is None:
+        return "the source runs release 0.5.0, which does not report whether it is complete"
+    if source.hold_reason:
+        return source.hold_reason.partition(";")[0]
+    if not source.is_certain:
+        return "a node of the source is starting or does not respond"
+    return "the source is empty" if not source.keys else "the source was flushed" if source.was_flushed else ""
 
 
 def _checked_addresses(addresses: Sequence[str]) -> tuple[str, ...]:

@@ -74,7 +74,9 @@ class RemoteService:
             return self._run(self._promotions.step_down(request))
         if isinstance(request, Enlist):
             return self._run(self._pairing.enlist(request))
-        return self._run(self._pairing.resume_for(request) if isinstance(request, Resume) else self._pairing.remove_for(request))
+        if isinstance(request, Resume):
+            return self._run(self._pairing.resume_for(request, self._member.inventory))
+        return self._run(self._pairing.remove_for(request))
 
     def request_limit(self) -> int:
         """Return the size of the largest request that another cluster may send now."""

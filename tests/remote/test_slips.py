@@ -7,6 +7,7 @@ from twisted.internet.defer import fail
 from twisted.internet.error import ConnectionRefusedError as RefusedError
 
 from hypercache.admin.health import blocked_reasons
+from hypercache.remote.messages import Exchanged, Resume
 from tests.harness.regions import regions
 from tests.remote.pairs import ask, catch_up, fields, in_store, pair, remote, status, wait_for
 from tests.remote.test_faults import restart
@@ -76,6 +77,27 @@ def test_resume_keeps_a_former_source_that_may_have_the_only_copy(slip):
     assert remote(old, "RESUME", "dr") == b"OK"
     catch_up(old)
     assert ask(new, "DBSIZE") == 10
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("earlier", ["old", "new"])
+def test_resume_keeps_a_former_source_if_one_cluster_runs_the_previous_release(monkeypatch, earlier):
+    sides = dict(zip(("old", "new"), promoted_by_force(), strict=True))
+    lose_data(sides["new"])
+    meet_again(sides["old"])
+    # Release 0.5.0 reports no inventory, and checks nothing.
+    monkeypatch.setattr("hypercache.remote.exchange.Exchanged", lambda *args, inventory=None, **more: Exchanged(*args, **more))
+    with monkeypatch.context() as patch:
+        patch.setattr("hypercache.remote.service.require_complete_source", lambda _: None)
+        patch.setattr("hypercache.remote.pairing.Resume", lambda standing, is_checked: Resume(standing))
+        assert "FORCE at the cluster with the later release" in str(remote(sides[earlier], "RESUME", "dr"))
+    later = sides["new" if earlier == "old" else "old"]
+    assert "may have the only copy" in str(remote(later, "RESUME", "dr"))
+    later.run(2.0)
+    assert ask(sides["old"], "DBSIZE") == 10
+    assert remote(later, "RESUME", "dr", "FORCE") == b"OK"
+    catch_up(sides["new"])
+    assert ask(sides["old"], "DBSIZE") == 0
 
 
 @pytest.mark.medium
