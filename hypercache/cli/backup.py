@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -23,10 +23,14 @@ if TYPE_CHECKING:
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.report import Report
 
+_REPLACE_OPTION: Final = click.option(
+    "--replace", "replaces", is_flag=True, help="Also replace a file that has over 10 times as many keys."
+)
+
 
 @click.command()
 @click.argument("file", type=HomePath(allow_dash=True))
-@client_options()
+@client_options(_REPLACE_OPTION)
 @click.option("--verify", is_flag=True, help="Check an existing backup and list its stores. Needs no cluster.")
 def backup(file: str, verify: bool, as_json: bool, **options: Any) -> None:
     """Write all stores, users and functions of a running cluster to a file.
@@ -39,8 +43,9 @@ def backup(file: str, verify: bool, as_json: bool, **options: Any) -> None:
         with reported("verified", as_json=as_json) as (report, _):
             restores.verify_backup(file, report)
         return
+    replaces = options.pop("replaces", False)
     with _writing("saved", file, options, as_json=as_json) as (source, report):
-        backups.backup(source, file, report, reconnect=lambda: connect(options))
+        backups.backup(source, file, report, reconnect=lambda: connect(options), replaces=replaces)
 
 
 @click.command()
@@ -73,7 +78,7 @@ def _known_server(_context: click.Context, _parameter: click.Parameter, server: 
 
 @click.command()
 @click.argument("file", type=HomePath(allow_dash=True))
-@client_options()
+@client_options(_REPLACE_OPTION)
 @click.option(
     "--for",
     "server",
@@ -87,9 +92,10 @@ def export(file: str, server: str, as_json: bool, **options: Any) -> None:
     Exits with 3 if some data was left out, such as the TTLs of hash fields, the types of plug-ins without an RDB converter, or
     function libraries that the server cannot load.
     """
+    replaces = options.pop("replaces", False)
     with _writing("exported", file, options, as_json=as_json) as (source, report):
         version = exports.version_for(server or "redis-7.0")
-        exports.export(source, file, report, converters=installed_converters(), version=version, server=server)
+        exports.export(source, file, report, converters=installed_converters(), version=version, server=server, replaces=replaces)
 
 
 @contextmanager

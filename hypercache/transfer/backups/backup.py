@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.errors import TransferError
 from hypercache.store.keyspace import store_name as numbered_store
+from hypercache.transfer.backups._older_file import require_replaceable
 from hypercache.transfer.backups.inventory import (
     METADATA_ENTRIES,
     all_stores,
@@ -39,15 +40,20 @@ if TYPE_CHECKING:
     from hypercache.transfer.connection import Connection
 
 
-def backup(source: Connection, path: Location, report: Report, *, reconnect: Callable[[], Connection] | None = None) -> None:
+def backup(
+    source: Connection, path: Location, report: Report, *, reconnect: Callable[[], Connection] | None = None, replaces: bool = False
+) -> None:
     """Write all stores, their definitions and plug-in metadata, the users and the functions to a file.
 
     If the cluster cannot serve every store, ``reconnect`` opens a connection through which the node's own copies are saved.
+    Only with ``replaces`` is a file replaced that has many times more keys.
     """
-    with_restarts(partial(_backup, source, path, report, reconnect), path, report)
+    with_restarts(partial(_backup, source, path, report, reconnect, replaces=replaces), path, report)
 
 
-def _backup(source: Connection, path: Location, report: Report, reconnect: Callable[[], Connection] | None) -> None:
+def _backup(
+    source: Connection, path: Location, report: Report, reconnect: Callable[[], Connection] | None, *, replaces: bool
+) -> None:
     named = named_stores(source)
     try:
         mapped = mapped_databases(source, named)
@@ -59,7 +65,7 @@ def _backup(source: Connection, path: Location, report: Report, reconnect: Calla
         with reconnect() as survivor:
             _backup_survivor(survivor, path, report, named, error)
         return
-    _write_backup(source, path, report, named, mapped, total, local=False)
+    _write_backup(source, path, report, named, mapped, total, local=False, replaces=replaces)
 
 
 def _backup_survivor(node: Connection, path: Location, report: Report, named: list[str], cause: TransferError) -> None:
@@ -78,7 +84,15 @@ def _backup_survivor(node: Connection, path: Location, report: Report, named: li
 
 
 def _write_backup(
-    source: Connection, path: Location, report: Report, named: list[str], mapped: dict[int, str], total: int, *, local: bool
+    source: Connection,
+    path: Location,
+    report: Report,
+    named: list[str],
+    mapped: dict[int, str],
+    total: int,
+    *,
+    local: bool,
+    replaces: bool = False,
 ) -> list[str]:
     """Write a backup, and return the names of its stores."""
     stores, saved = all_stores(source, named, mapped), []
@@ -118,6 +132,8 @@ def _write_backup(
             writer.field(USER_FIELD, line)
             report.counts["users"] += 1
         writer.finish()
+        if not (local or replaces):
+            require_replaceable(path, file, report.counts["keys"])
     return saved
 
 

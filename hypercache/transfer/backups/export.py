@@ -10,6 +10,7 @@ from hypercache.errors import MalformedMessageError
 from hypercache.limits import DATABASES_COUNT
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer._libraries import EVERY_SERVER, Dialect, redis_dialect, valkey_dialect
+from hypercache.transfer.backups._older_file import require_replaceable
 from hypercache.transfer.backups.inventory import (
     mapped_databases,
     named_stores,
@@ -84,15 +85,19 @@ def export(
     converters: Converters = NO_CONVERTERS,
     version: int = rdb.VERSION,
     server: str = "",
+    replaces: bool = False,
 ) -> None:
     """Write an RDB file. Each named store gets the lowest unused database number.
 
     ``version`` is the result of `version_for` for ``server``. Without a server, the file suits all that read this version.
+    Only with ``replaces`` is a file replaced that has many times more keys.
     """
-    with_restarts(partial(_export, source, path, report, converters, version, server), path, report)
+    with_restarts(partial(_export, source, path, report, converters, version, server, replaces=replaces), path, report)
 
 
-def _export(source: Connection, path: Location, report: Report, converters: Converters, version: int, server: str) -> None:
+def _export(
+    source: Connection, path: Location, report: Report, converters: Converters, version: int, server: str, *, replaces: bool
+) -> None:
     named = named_stores(source)
     mapped = mapped_databases(source, named)
     others = [*(name for name in named if name not in mapped.values()), *map(numbered_store, mapped)]
@@ -124,6 +129,8 @@ def _export(source: Connection, path: Location, report: Report, converters: Conv
                 f"the metadata of plug-in {plugin.decode()}, such as index definitions, is not exported", owner + b" " + name
             )
         writer.finish()
+        if not replaces:
+            require_replaceable(path, file, report.counts["keys"])
 
 
 def _stream_for(server: str, key: Key) -> list[bytes]:

@@ -29,6 +29,16 @@ def source_name(location: Location) -> str:
     return "standard input" if location == STANDARD_STREAM else str(location)
 
 
+def size_of(location: Location) -> int:
+    """Return the size of a file or an object; 0 if it is not seen to exist. Raises TransferError or OSError."""
+    if location == STANDARD_STREAM:
+        return 0
+    if isinstance(location, str) and "://" in location:
+        with s3_object(location) as existing:
+            return existing.size()
+    return Path(location).stat().st_size if Path(location).is_file() else 0
+
+
 @contextmanager
 def writing(location: Location, *, replace: bool = True) -> Iterator[BinaryIO]:
     """Open a location for writing. A file or an object is replaced only if the block succeeds.

@@ -28,6 +28,13 @@ class S3Object:
         """Copy the object to a file."""
         self._client.download_fileobj(Fileobj=file, **self._address)
 
+    def size(self) -> int:
+        """Return the object's size; 0 if it does not exist, or the credentials may not read it."""
+        try:
+            return int(self._client.head_object(**self._address)["ContentLength"])
+        except self._client.exceptions.ClientError:
+            return 0
+
     def require_new(self) -> None:
         """Raise FileExistsError if the object is seen to exist. Write-only credentials cannot see that."""
         try:
