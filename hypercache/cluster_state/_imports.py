@@ -68,14 +68,17 @@ def lacked_data(state: ControlState, server: Applicant, *, flushed_ms: int, now_
     if known.lineage != lineage_of(state):
         return f"the cluster may have lost data since the import of {source} ended"
     if (left_at := known.followed_until if server.followed_until is None else server.followed_until) is not None:
+        if left_at < 0:
+            return f"{known.source} has stopped following while its node was down, and may have been written since"
         was_written = _has_grown(left_at, server.offset, now_ms - known.when_ms)
         return f"{known.source} was written after it stopped following the cluster" if was_written else ""
     if flushed_ms > known.when_ms:
         return f"a database of the cluster was flushed after the import of {source} ended"
     if server.replication_id not in known.offsets:
         return f"{source} has another replication id than at the end of its import"
-    was_written = _has_grown(known.offsets[server.replication_id], server.offset, now_ms - known.when_ms)
-    return f"{source} was written after its import ended" if was_written else ""
+    if not _has_grown(known.offsets[server.replication_id], server.offset, now_ms - (known.taken_ms or known.when_ms)):
+        return ""
+    return f"the server was written after it saved {source}" if known.taken_ms else f"{source} was written after its import ended"
 
 
 def _has_grown(before: int, after: int, elapsed_ms: int) -> bool:

@@ -354,6 +354,7 @@ class Import(msgspec.Struct, frozen=True):
     followed_until: int | None = None  # the offset at which it has stopped following the cluster; -1 while it does, None before
     when_ms: int = 0  # of the entry that has recorded it
     lineage: bytes = b""  # the cluster's at the end of the import (`hypercache.cluster_state.losses.lineage_of`)
+    taken_ms: int = 0  # when a file with `offsets` was saved
 
 
 class ControlState(msgspec.Struct, frozen=True):

@@ -53,7 +53,7 @@ class Gateway:
         self._clock = clock
         self._rng = rng
         self._replicas: list[Replica] = []
-        self._noted: dict[tuple[str, int], int] = {}  # `_followed_until` as of the last tick
+        self._noted: dict[tuple[str, int], int] = {}  # `Replica.followed_until` by address, as of the last tick
         self._copies: deque[tuple[float, tuple[str, int]]] = deque(maxlen=_COPIES_MAX_COUNT)  # each one's time and address
         self._ticks = PeriodicTask(self._tick, clock)
         self._refusals = LogLimiter(_log, clock, "refused replicas")
@@ -122,7 +122,9 @@ class Gateway:
             return ""
         if server.replication_id.startswith(REPLICATION_ID_PREFIX):
             return _LOST
-        cause = self._source.lacked_data(server._replace(followed_until=self._followed_until().get(server.address)))
+        # Its earlier connection may still seem open.
+        sent = {each.address: each.stream.backlog.sent for each in self._replicas if each.followed_until is not None}
+        cause = self._source.lacked_data(server._replace(followed_until=sent.get(server.address)))
         return f"{cause}; {_LACKED}" if cause else ""
 
     def _id_prefix(self) -> str:
@@ -176,12 +178,8 @@ class Gateway:
         if not self._replicas:
             self._ticks.stop()
 
-    def _followed_until(self) -> dict[tuple[str, int], int]:
-        """Return `Import.followed_until` by address, for the replicas that are online or have just left."""
-        streaming = (each for each in self._replicas if each.phase is Phase.STREAMING)
-        return {each.address: each.stream.backlog.sent if each.client is None else -1 for each in streaming}
-
     def _note_followers(self) -> None:
-        noted, self._noted = self._noted, self._followed_until()
-        for address, offset in sorted(self._noted.items() - noted.items()):
+        offsets = {each.address: each.followed_until for each in self._replicas if each.followed_until is not None}
+        noted, self._noted = self._noted, offsets
+        for address, offset in sorted(offsets.items() - noted.items()):
             self._source.note_follower(address, offset)

@@ -94,6 +94,7 @@ class Replica(OutputProducer):
         self.stream = ReplicationStream(self._databases.names, {}, settings.resp.replica_backlog)
         self._subscriber: Subscriber | None = None
         self._copy: FullCopy | None = None
+        self._has_streamed = False
         self._failure = ""  # why the feeds have not opened so far
         self._is_probing = False  # whether the feeds are opened only to see if they can be
         self._began_at = self._heard_at = self._pinged_at = now()
@@ -102,6 +103,11 @@ class Replica(OutputProducer):
     def name(self) -> str:
         """Its address, for the log."""
         return "{}:{}".format(*self.address)
+
+    @property
+    def followed_until(self) -> int | None:
+        """`hypercache.cluster_state.state.Import.followed_until`; None before the full copy is loaded."""
+        return None if not self._has_streamed else -1 if self.client is not None else self.stream.backlog.sent
 
     def report(self, full_copies: int) -> ExternalReplicaReport:
         """Describe a replica whose full copy has begun."""
@@ -135,7 +141,7 @@ class Replica(OutputProducer):
     def continue_on(self, client: ClientProtocol, handshake: Handshake, offset: int) -> None:
         """Continue on a new connection, for which `can_continue` is true."""
         self._hang_up()
-        self.client, self.phase, self._heard_at = client, Phase.STREAMING, self._now()
+        self.client, self.phase, self._heard_at, self._has_streamed = client, Phase.STREAMING, self._now(), True
         client.hand_output_to(self)
         self.stream.rewind(offset, self._now())
         _log.info("replica {name} continues at offset {offset}", name=self.name, offset=offset)
@@ -362,6 +368,6 @@ class Replica(OutputProducer):
             self._begin_stream()
 
     def _begin_stream(self) -> None:
-        self.phase, self._heard_at = Phase.STREAMING, self._now()
+        self.phase, self._heard_at, self._has_streamed = Phase.STREAMING, self._now(), True
         _log.info("replica {name} is online", name=self.name)
         self.on_writable()

@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
+from hypercache.cluster_state.state import Import
 from hypercache.errors import TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
 from hypercache.transfer.checkpoint import StartOverError
@@ -46,7 +47,9 @@ def import_files(path: Path, target: Connection, report: Report, *, merge: bool,
         if merge and any(has_commands):
             cluster.retry(lambda: _require_mergeable(paths, cluster.loader))
         size = sum(each.stat().st_size for each in paths)
-        earlier = cluster.begin([str(path.resolve())], merge=merge, replays=any(has_commands), replaces=replaces, size=size)
+        name = str(path.resolve())
+        source = Import(name) if any(has_commands) else _describe(name, paths[0])
+        earlier = cluster.begin([name], merge=merge, replays=any(has_commands), replaces=replaces, source=source, size=size)
         cluster.empty_if_due()
         if any(has_commands) and not cluster.has_mode:
             cluster.loader.shift_ms = _SHIFT_MS
@@ -109,15 +112,30 @@ def _newest(directory: Path, log: list[Path], report: Report) -> list[Path]:
     return newer or log
 
 
-def _taken_at(path: Path) -> float:
-    """Return the Unix time at which a snapshot began, rounded down; 0 if it does not say. Writes may precede the file's time."""
-    with path.open("rb") as file, suppress(TransferError, ValueError):
+def _header_fields(path: Path) -> dict[bytes, bytes]:
+    """Return the auxiliary fields at the start of an RDB file; none for another file."""
+    fields = {}
+    with path.open("rb") as file, suppress(TransferError):
         for entry in RdbReader(file.read, str(path)).entries():
             if not isinstance(entry, Field):
                 break
-            if entry.name == b"ctime":
-                return int(entry.value)
-    return 0
+            fields[entry.name] = entry.value
+    return fields
+
+
+def _taken_at(path: Path) -> float:
+    """Return the Unix time at which a snapshot began, rounded down; 0 if it does not say. Writes may precede the file's time."""
+    time = _header_fields(path).get(b"ctime", b"")
+    return int(time) if time.isdigit() else 0
+
+
+def _describe(name: str, snapshot: Path) -> Import:
+    """Return the record of an RDB file. It has its server's position, if that server has had a replica."""
+    fields = _header_fields(snapshot)
+    replication_id, offset = fields.get(b"repl-id", b""), fields.get(b"repl-offset", b"")
+    if not (replication_id.isalnum() and offset.isdigit()):
+        return Import(name)
+    return Import(name, offsets={replication_id.decode(): int(offset)}, taken_ms=int(_taken_at(snapshot) * 1000) or now_ms())
 
 
 def _verify(path: Path, report: Report, *, is_last: bool) -> bool:

@@ -11,6 +11,7 @@ from hypercache.cluster_state.state import ControlState, Import
 OLD, ELSEWHERE = ("10.0.0.1", 6379), ("10.0.0.9", 6379)
 DONE = Import("old:6379", 12_000, {"old": 1000}, "", *OLD)
 UNFINISHED = replace(DONE, offsets={"old": -1}, shortfall="has not finished")
+FILE = Import("dump.rdb", offsets={"old": 1000}, taken_ms=1000)
 OTHER = Import("other:6379", 5, {"other": 70}, "", "10.0.0.2", 6379)
 
 
@@ -42,7 +43,11 @@ def refusal(state, *server, flushed_ms=0):
         ((DONE,), (ELSEWHERE, "restarted", 1027), ""),
         ((replace(DONE, host=""),), (ELSEWHERE, "restarted", 0), "has another replication id"),
         ((replace(DONE, offsets={"old": -1}),), (OLD, "old", 1027), ""),
-        ((replace(DONE, followed_until=-1),), (OLD, "restarted", 99), ""),
+        ((replace(DONE, followed_until=-1),), (OLD, "restarted", 99), "while its node was down"),
+        ((replace(DONE, followed_until=-1),), (OLD, "restarted", 99, 99), ""),
+        ((FILE,), (OLD, "old", 1000 + 15 * 14), ""),
+        ((FILE,), (OLD, "old", 1027), "was written after it saved dump.rdb"),
+        ((FILE,), (OLD, "new", 1027), ""),
         ((replace(DONE, followed_until=99),), (OLD, "restarted", 99), ""),
         ((replace(DONE, followed_until=99),), (OLD, "promoted", 126), "after it stopped following"),
     ],
@@ -60,7 +65,7 @@ def test_loss_concerns_only_the_source_also_after_it_has_followed():
 
 
 def test_flush_counts_from_the_end_of_the_import_until_the_source_follows():
-    cases = ((DONE, 5001), (DONE, 4999), (replace(DONE, followed_until=-1), 5001))
+    cases = ((DONE, 5001), (DONE, 4999), (replace(DONE, followed_until=1000), 5001))
     assert [bool(refusal(after(each), OLD, "old", 1000, flushed_ms=when)) for each, when in cases] == [True, False, False]
 
 

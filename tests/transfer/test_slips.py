@@ -285,6 +285,22 @@ def test_restore_keeps_the_keys_that_the_application_writes_meanwhile(start_node
     assert [run(port, f"DUMP {each.split()[1]}") for each in writes] == written
 
 
+@pytest.mark.parametrize("command", ["backup", "export"])
+@pytest.mark.parametrize(("before", "after", "is_kept"), [(1, 0, True), (1000, 99, True), (1000, 100, False), (0, 0, False)])
+def test_file_is_not_replaced_by_that_of_an_emptied_cluster(start_node, tmp_path, command, before, after, is_kept):
+    port, path = start_node().resp_port, tmp_path / "file"
+    run(port, "PING", *(f"SET key:{number} 1" for number in range(before)))
+    hypercache(port, command, path)
+    older = path.read_bytes()
+    run(port, "FLUSHALL", *(f"SET new:{number} 1" for number in range(after)))
+    result = hypercache(port, command, path, status=int(is_kept))
+    if is_kept:
+        assert f"has {before:,} keys and the cluster {after}" in result
+        assert path.read_bytes() == older
+        result = hypercache(port, command, path, "--replace")
+    assert result["keys"] == after
+
+
 # REPLICAOF
 
 
@@ -356,6 +372,33 @@ def test_server_follows_again_unless_it_was_written_after_the_rollback(source, p
     if is_written:
         run(source, "SET late 1")
         assert_refused(source, port, "after it stopped following")
+    else:
+        assert_follows(source, port)
+
+
+def test_server_is_not_erased_after_a_rollback_from_a_cluster_that_was_down(source, start_node):
+    node = start_node("--set", "persistence.mode=log", name="cluster")
+    with importing(source, node.resp_port) as follow:
+        follow()
+    assert_follows(source, node.resp_port)
+    run(node.resp_port, "SET new 1")
+    wait_until(lambda: run(source, "GET new") and "lag=0" in info(node.resp_port, "replication")["external_replica0"])
+    node.kill()
+    run(source, "REPLICAOF NO ONE", "SET late 1")
+    port = start_node("--set", "persistence.mode=log", name="cluster").resp_port
+    wait_until(lambda: "still starting" not in refusal_of(source, port))
+    assert_refused(source, port, "stopped following")
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_server_follows_unless_it_was_written_after_it_saved_the_imported_file(source, port, tmp_path, is_written):
+    with Connection(Server(f"127.0.0.1:{source}")) as replica:
+        replica.call("PSYNC", "?", -1)
+    wait_until(lambda: not info(source, "persistence")["rdb_bgsave_in_progress"].strip("0"))
+    run(source, "SAVE", "SET late 1" if is_written else "PING")
+    hypercache(port, "import", tmp_path / "source/dump.rdb")
+    if is_written:
+        assert_refused(source, port, "was written after it saved")
     else:
         assert_follows(source, port)
 
