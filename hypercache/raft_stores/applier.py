@@ -17,6 +17,7 @@ from hypercache.resp.execution.effects import effect
 from hypercache.resp.execution.import_source import IMPORTER_BIT, NOT_IMPORTING
 from hypercache.resp.execution.tag_invalidation import expire_tagged
 from hypercache.resp.placement import key_positions
+from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, error
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
@@ -166,6 +167,7 @@ class Applier:
                 replies += [OK] * count
             else:
                 store.put(request[1], request[2])
+                notify(session, "$", "set", request[1])
                 if store.invalidated is not None:
                     store.invalidated[request[1]] = 0
                 replies.append(OK)

@@ -6,9 +6,11 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.cluster.clients.pubsub import ClusterPubSub
+from hypercache.raft_stores.applier import Applier, logged_commands
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN
 from hypercache.resp.session import Session
 from hypercache.wire.messages import Interest, Interests
+from tests.resp.data_commands import COMMANDS, STATES
 from tests.resp.exchange import NOW_MS, EngineClient
 
 
@@ -206,3 +208,21 @@ def test_write_that_redis_treats_as_a_read_publishes_keymiss(command):
     listener = Listener("Em")
     listener.run(*command.split())
     assert listener.seen == [("__keyevent@0__:keymiss", "a")]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("state", ["missing", "with a neighbour"])
+def test_command_in_a_raft_log_publishes_the_same_events(state):
+    direct, logged, applier = Listener("AEn"), Listener("AEn"), Applier(Mock())
+    for command in COMMANDS:
+        entry = logged_commands().resolve(command)
+        # A large offset creates a string of 512 MiB.
+        if entry is None or not entry.logged or "write" not in entry.flags or b"536870911" in command:
+            continue
+        for listener in (direct, logged):
+            for request in ([b"flushall"], *STATES[state]):
+                listener.run(*request)
+            listener.seen.clear()
+        applier.begin(0, has_current_rules=True)
+        if applier.run(logged.session.store, 2, [command]) == [direct.run(*command)]:
+            assert logged.seen == direct.seen, command
