@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import gc
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionRefusedError as RefusedError
 from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from hypercache.cluster.links.dialer import DUPLICATE_LINK, Reconnector
 from hypercache.errors import PassingError, PeerAbsentError
+from tests.cluster.network import Endpoint
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -115,3 +118,37 @@ def test_duplicate_link_is_not_an_error(error: Exception) -> None:
         clock.pump([1.0] * 60)
         reconnector.stop()
     assert [event["log_level"] for event in events] == [LogLevel.warn]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("outcome", ["refused", "second link"])
+def test_dial_that_ends_after_the_peer_has_linked_is_not_an_error(
+    net: Network, monkeypatch: pytest.MonkeyPatch, outcome: str
+) -> None:
+    one = net.node(1)
+    nodes = [one, net.node(2, join=(one,))]
+    net.until(lambda: all(len(node.cluster_state.voters) == 2 for node in nodes))
+    # Of two links, the one that the smaller id has dialled wins.
+    winner, loser = sorted(nodes, key=lambda node: node.identity.node_id)
+    net.cut(*nodes)
+    net.reset(*nodes)
+    net.run(30)
+    connect, dials = Endpoint.connect, {}
+
+    def hold(endpoint: Any, factory: Any) -> Deferred[Any]:
+        dials[endpoint._own] = dial = Deferred[Any]()
+        return dial.addCallback(lambda _: connect(endpoint, factory))
+
+    monkeypatch.setattr(Endpoint, "connect", hold)
+    net.heal()
+    net.until(lambda: len(dials) == 2 and not any(dial.called for dial in dials.values()), 60)
+    with capturedLogs() as events:
+        dials[winner.address].callback(None)
+        if outcome == "refused":
+            net.until(loser.linked)
+            dials[loser.address].errback(RefusedError())
+        else:
+            dials[loser.address].callback(None)
+        net.run(1)
+    assert linked(*nodes)
+    assert [formatEvent(event) for event in events if event["log_level"] >= LogLevel.error] == []

@@ -117,9 +117,14 @@ class Connector:
                 reconnector.start()
 
     def _may_be_absent(self, address: str) -> bool:
-        """Return whether it is normal that no node answers at an address: it has stopped or left, or has not started yet."""
+        """Return whether it is normal that no node answers at an address: it has stopped or left, or has not started yet.
+
+        A member that has linked to this node since the attempt began has not failed either.
+        """
         membership = self._membership
-        has_failed = any(member.address == address and member.may_have_failed for member in membership.members)
+        has_failed = any(
+            each.address == address and each.may_have_failed and not each.has_direct_link for each in membership.members
+        )
         return bool(membership.identity.cluster_id) and not has_failed
 
     async def _introduce(self, link: PeerLink, address: str) -> None:
