@@ -28,13 +28,14 @@ class ProxyService(Role):
     """A proxy: forwards client commands to the nodes that hold the keys. Raises ConfigurationError for bad settings."""
 
     name = "hypercache-proxy"
+    _rejoins = False  # whether a supervisor restarts it as a new member after its removal
 
     def __init__(self, settings: Settings, reactor: IReactor) -> None:
         if not settings.cluster.join:
             raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
         context = RoleContext("proxy", settings, PORT_SECTIONS, reactor)
         super().__init__(context)
-        self.parts = parts = assemble_proxy(context, self._request_stop, self._make_clients())
+        self.parts = parts = assemble_proxy(context, self._request_stop, self._make_clients(), rejoins=self._rejoins)
         self.keyspace, self.data_path, self.paths = parts.keyspace, parts.data_path, parts.paths
         self.process, self.former_workers = parts.process, parts.former_workers
         self.observer = observer = parts.observer

@@ -47,11 +47,13 @@ class ProxyParts:
     services: OrderedServices
 
 
-def assemble_proxy(env: Environment, removed: Callable[[], None], clients: ClientFactory | None = None) -> ProxyParts:
+def assemble_proxy(
+    env: Environment, removed: Callable[[], None], clients: ClientFactory | None = None, *, rejoins: bool = False
+) -> ProxyParts:
     """Build a proxy. Raises ConfigurationError if the settings conflict.
 
     ``removed`` is called when the proxy is removed from the cluster, and must stop it. ``clients`` replaces the standard factory of
-    the client port.
+    the client port. ``rejoins`` says that a removed process is restarted as a new member.
     """
     settings, identity = env.settings, env.identity
     keyspace = Keyspace(origin=identity.node_id, rng=env.rng, databases=settings.resp.databases)
@@ -60,7 +62,7 @@ def assemble_proxy(env: Environment, removed: Callable[[], None], clients: Clien
         keyspace.advance(int(env.wall() * 1000))
 
     advance_keyspace()
-    observer = ClusterObserver(identity, removed)
+    observer = ClusterObserver(identity, removed, rejoins=rejoins)
     capabilities = Capability.CUCKOO_FILTERS if settings.proxy.filters else 0
     port = env.cluster_port(keyspace, control=observer, node_type=NodeType.PROXY, capabilities=capabilities)
     if clients is None:

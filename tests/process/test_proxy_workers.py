@@ -413,6 +413,7 @@ def test_former_workers_leave_the_cluster(node, start):
         proxy.terminate()
         proxy.restart("--name=p", *options)
         wait_until(lambda names=names: members(node) == dict.fromkeys(names, "up"), what=f"the members {names}")
+        assert re.findall(r".*#(?:error|critical)].*", proxy.log.read_text()) == []
     # As a pod does, which has a fixed id and no volume.
     proxy.kill()
     shutil.rmtree(proxy.directory / "data")

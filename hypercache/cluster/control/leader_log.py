@@ -7,9 +7,9 @@ from twisted.logger import Logger, LogLevel
 _log = Logger()
 
 
-def log_removal(*, has_served: bool) -> None:
+def log_removal(*, prevents_start: bool) -> None:
     """Log this node's removal. It is an operator's decision, and an error only if it keeps a node from starting."""
-    level = LogLevel.warn if has_served else LogLevel.critical
+    level = LogLevel.critical if prevents_start else LogLevel.warn
     _log.emit(level, "this node was removed from the cluster; it can rejoin with an empty data directory")
 
 

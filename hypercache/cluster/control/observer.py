@@ -33,11 +33,12 @@ _log = Logger()
 class ClusterObserver:
     """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.nodes.members.MembershipAuthority`."""
 
-    def __init__(self, identity: Identity, left: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, identity: Identity, left: Callable[[], None] = lambda: None, *, rejoins: bool = False) -> None:
         self.state = ControlState()  # the latest state received; empty at first
         # Called with the old and the new state after each change.
         self.applied: Listeners[[ControlState, ControlState]] = Listeners()
         self._left = left  # called when this node is removed from the cluster
+        self._rejoins = rejoins  # whether it then starts again as a new member, as a proxy's worker does
         self._identity = identity
         self._membership: Membership | None = None
         self._ended = False
@@ -111,5 +112,5 @@ class ClusterObserver:
         """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
-            log_removal(has_served=bool(self.state.version))
+            log_removal(prevents_start=not (self.state.version or self._rejoins))
             self._left()

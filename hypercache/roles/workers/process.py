@@ -192,8 +192,12 @@ class WorkerProcess:
             self._early_exits = 0
         delay = _BACKOFF.delay(self._early_exits)
         self._early_exits += 1
-        _log.error(
-            "worker {number} has exited ({reason}); restarting it in {delay:g} s", number=self.number, reason=reason, delay=delay
+        _log.emit(
+            LogLevel.warn if reason == REMOVED else LogLevel.error,
+            "worker {number} has exited ({reason}); restarting it in {delay:g} s",
+            number=self.number,
+            reason=reason,
+            delay=delay,
         )
         self._timer = self._reactor.callLater(delay, self._restart)
 

@@ -39,6 +39,8 @@ _log = Logger()
 class WorkerService(ProxyService):
     """One worker. ``control`` and ``handover`` are its sockets to the supervisor. Raises ConfigurationError for bad settings."""
 
+    _rejoins = True
+
     def __init__(self, assignment: Assignment, control: socket.socket, handover: socket.socket, reactor: IReactor) -> None:
         topics: dict[str, Any] = {
             "report": self.report,
