@@ -120,6 +120,12 @@ ATTRIBUTES: Final = {
     "persistence.stores.records": {"Batch": {"amend": "add_delta", "put_copied": "put_frozen", "put_held": "put_changed"}},
     "persistence.stores.recovery": {"StoreRecovery": {"homeless": "dropped", "put_right": "repair"}},
     "persistence.stores.synced_epochs": {"SyncedEpochs": {"levels_of": "epochs_of"}},
+    # A plug-in gets these classes for the large values of `values.hashes`, `values.lists` and `values.sets`.
+    "plugin_loader._collections": {
+        "_LentHash": {"amend": "put_keeping_ttl"},
+        "_LentList": {"put_beside": "insert_next_to"},
+        "_LentSet": {"says_its_encoding": "has_canonical_encoding"},
+    },
     "plugin_loader.stopwatch": {"Stopwatch": {"figures": "stats"}},
     "proxy.any_node": {"AnyNode": {"ask": "request"}},
     "proxy.circuit_breaker": {"CircuitBreakers": {"figures": "stats", "troubles": "failing_nodes"}},

@@ -126,7 +126,9 @@ class _LentDict(_Lent):
 
 
 class _LentHash(_LentDict, HashOverlay):
-    _stands_for = Hash
+    @property
+    def _stands_for(self) -> type:  # type: ignore[override]
+        return ExpiringHash if self.deadlines else Hash
 
     def persist(self: Any, field: bytes) -> bool:
         return persist(self, field)
@@ -213,6 +215,10 @@ class _LentList(_Lent, ListOverlay, MutableSequence[bytes]):  # type: ignore[mis
 
     def clear(self) -> None:
         self.take(len(self), left=True)
+
+    def __imul__(self, count: int) -> Any:  # type: ignore[misc]
+        self.push(self.take(len(self), left=True) * count, left=False)
+        return self
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, deque) and len(self) == len(other) and list(self) == list(other)

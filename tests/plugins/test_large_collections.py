@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _NAMES: Final = {each.__name__: each for each in (Hash, List, Set, SortedSet, Stream, Packing, Random, deque, copy, deepcopy)} | {
+    "ExpiringHash": ExpiringHash,
     "Mapping": Mapping,
     "MutableSequence": MutableSequence,
     "Sequence": Sequence,
@@ -43,12 +44,19 @@ _MAPPING: Final = (
     "reversed(v.values()); v.keys() & {w}; v.keys()[-1]; v.keys().scan(0, 2); next(v.items()); next(v.values()); len(v.items()); "
     "isinstance(v, dict); isinstance(v, Mapping); v.pop(w); v.popitem(); v.clear(); v.discard(w); repr(v)[0] == '{' or 1/0"
 )
-_HASH: Final = f"{_MAPPING}; v.fields[-1]; v.fields[1:3]; v.fields.scan(0, 2); v.setdefault(x, x); v.update({{x: x}}); v.put(x, x)"
-_SET: Final = f"{_SEQUENCE}; v.add(x); v.remove(w); v.remove(x); v.is_intset(Packing()); v.has_canonical_encoding; v.scan(0, 2)"
+_HASH: Final = (
+    f"{_MAPPING}; v.fields[-1]; v.fields[1:3]; v.fields.scan(0, 2); v.setdefault(x, x); v.update({{x: x}}); v.put(x, x); "
+    "isinstance(v, ExpiringHash); v.amend(w, x)"
+)
+_SET: Final = (
+    f"{_SEQUENCE}; v.add(x); v.remove(w); v.remove(x); v.is_intset(Packing()); v.has_canonical_encoding; v.scan(0, 2); "
+    "v.says_its_encoding"
+)
 _LIST: Final = (
     f"{_SEQUENCE}; v == deque(v); v == list(v); v < deque([x]); v + deque([x]); v * 2; v.maxlen; v.append(x); v.appendleft(x); "
     "v.extend([x, w]); v.extendleft([x, w]); v.pop(); v.popleft(); v.insert(1, x); v.insert(-1, x); v.remove(w); v.rotate(); "
-    "v.rotate(-2); v.reverse(); v.clear(); v.__setitem__(-1, x); v.__delitem__(-2); v.cut(1, 3); isinstance(v, MutableSequence)"
+    "v.rotate(-2); v.reverse(); v.clear(); v.__setitem__(-1, x); v.__delitem__(-2); v.cut(1, 3); isinstance(v, MutableSequence); "
+    "v.__imul__(2); v.__imul__(0); v.put_beside(w, x, before=True)"
 )
 _SORTED_SET: Final = (
     f"{_MAPPING}; v.members[-1]; v.members[:2]; v.order[-1]; v.order[::-1]; v.order[::2]; v.order[2:0:-1]; v.order[2:1]; "
