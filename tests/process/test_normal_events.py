@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import socket
 import ssl
@@ -62,6 +63,22 @@ def test_life_of_a_cluster_logs_no_errors(tmp_path: Path, tls: bool) -> None:
         for node in (*nodes[1:], added):
             node.terminate()
         assert errors + errors_of(*cluster.members) == []
+
+
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "TLS"])
+def test_node_that_loads_its_data_after_a_graceful_stop_causes_no_errors(tmp_path: Path, tls: bool) -> None:
+    with ProcessCluster(tmp_path, "log.format=json", tls=tls) as cluster:
+        *others, stopped = cluster.form()
+        stopped.terminate()
+        # A node that loads its log has opened its ports, but does not read from them.
+        with socket.create_server(("127.0.0.1", stopped.cluster_at)) as port:
+            for node in others:
+                wait_until(lambda node=node: re.search("cannot connect.* Hello", node.log.read_text()), what="a handshake timeout")
+            # It may be stopped again before it has answered.
+            port.settimeout(PATIENCE_SECONDS)
+            while not all(re.search("cannot connect.* closed the connection", node.log.read_text()) for node in others):
+                port.accept()[0].close()
+            assert errors_of(*others) == []
 
 
 def test_clients_that_leave_a_tls_port_log_no_errors(tmp_path: Path) -> None:

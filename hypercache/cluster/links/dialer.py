@@ -18,8 +18,9 @@ from hypercache.errors import LinkLostError, PassingError, PeerAbsentError
 from hypercache.limits import CONNECT_TIMEOUT_SECONDS, JOIN_TIMEOUT_SECONDS, RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS
 from hypercache.net.addresses import parse_address
 from hypercache.net.peers.factory import PeerFactory, PeerLink
-from hypercache.net.peers.handshake import HelloUnsupportedError
+from hypercache.net.peers.handshake import HELLO_TIMED_OUT, HelloUnsupportedError
 from hypercache.net.peers.protocol import CONNECTION_LOST, ExpectedPeer
+from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
 
 if TYPE_CHECKING:
     import random
@@ -35,6 +36,8 @@ DUPLICATE_LINK: Final = "a link to that node already exists"
 
 _ABSENCES: Final = (ConnectError, ConnectingCancelledError, DNSLookupError, HelloUnsupportedError, PeerAbsentError)
 """How an attempt fails if no node is at the address, or the node is starting or stopping."""
+_ABSENT_ENDINGS: Final = (CONNECTION_LOST, HELLO_TIMED_OUT, CLOSED_IN_HANDSHAKE)
+"""How a new link ends if its peer is starting or stopping."""
 _REASONS_COUNT: Final = 8
 
 
@@ -116,7 +119,7 @@ class Dialer:
                 await link.negotiate()
         except BaseException as error:
             link.lose(str(error) or "the attempt was cancelled")
-            if type(error) is LinkLostError and link.ending == CONNECTION_LOST:
+            if type(error) is LinkLostError and link.ending in _ABSENT_ENDINGS:
                 raise PeerAbsentError(str(error)) from error
             raise
         return link

@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 HANDSHAKE_TYPES: Final = frozenset((Hello.TYPE, HelloReply.TYPE, AuthProof.TYPE, AuthResult.TYPE))
 
+HELLO_TIMED_OUT: Final = "it did not send Hello in time"
+"""The `PeerLink.ending` of a link whose peer stayed silent, also in the TLS handshake, as a node does while it loads its data."""
+
 
 class HelloUnsupportedError(PassingError):
     """The peer does not support Hello, so it is a base peer."""
@@ -141,7 +144,7 @@ class Negotiation:
         elif self._link.dialled and self._outcome is not None:
             self.fail(HelloUnsupportedError("it did not answer Hello"))
         else:
-            self.fail(LinkLostError("it did not send Hello in time"))
+            self.fail(LinkLostError(HELLO_TIMED_OUT))
 
     def fail(self, error: Exception) -> None:
         """Close the link and fail the handshake with ``error``."""

@@ -31,6 +31,7 @@ from hypercache.net.peers.sender import SendingLink
 from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.net.peers.write_queue import WriteQueue, encode_frames
 from hypercache.net.streams.fragments import Reassembler
+from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
 from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
@@ -320,7 +321,9 @@ class PeerLink(SendingLink):
         explained = explain(reason)
         if explained is not None and not self._closed:
             self.factory.metrics.tls_failures += 1
-            self.factory.reports.error("TLS with {address} failed: {reason}", address=self.address, reason=explained)
+            # The dialer knows whether the peer may be stopping, and logs an error if not.
+            report = self.factory.reports.warn if explained == CLOSED_IN_HANDSHAKE else self.factory.reports.error
+            report("TLS with {address} failed: {reason}", address=self.address, reason=explained)
         self.ending = self.ending or explained or CONNECTION_LOST
         self.connected_now = False
         self.ended = self._closed = True

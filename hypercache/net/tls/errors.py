@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate, Name
     from twisted.python.failure import Failure
 
+CLOSED_IN_HANDSHAKE: Final = "it closed the connection during the TLS handshake; is its port one for TLS?"
+"""The reason for a peer without TLS, and for one that is stopping."""
+
 _SUBJECT_MAX_CHARACTERS: Final = 100
 _HANDSHAKE_RECORD: Final = 0x16
 _ALERT_RECORD: Final = 0x15

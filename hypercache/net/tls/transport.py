@@ -21,7 +21,7 @@ from hypercache.limits import TLS_WRITE_BYTES
 from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
 from hypercache.net.reactor.twisted_internals import missing_tls_internals
 from hypercache.net.tls.binding import load_binding, raise_read_error
-from hypercache.net.tls.errors import TLSRefusedError, explain, plain_text
+from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE, TLSRefusedError, explain, plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -153,7 +153,7 @@ class TLSTransport(BasicTLSTransport):
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         """Name the likely cause if a server hangs up during the handshake."""
         if self.factory.dialled and not self._handshakeDone and self._reason is None and not self._aborted:
-            self._reason = Failure(TLSRefusedError("it closed the connection during the TLS handshake; is its port one for TLS?"))
+            self._reason = Failure(TLSRefusedError(CLOSED_IN_HANDSHAKE))
         super().connectionLost(reason)
 
     def _cause(self, reason: Failure) -> Failure:
