@@ -117,6 +117,11 @@ def losses_of(state: ControlState, remote: Remote) -> int:
     return state.data_losses - state.unrelated_losses.get(remote.name, 0)
 
 
+def fewest_copies(state: ControlState, remote: Remote) -> int:
+    """Return the lowest number of nodes that hold a slot of a store of a pair."""
+    return min(len(state.ring), state.replicas, *(state.replicas_of(name) for name in state.stores if covers(state, remote, name)))
+
+
 def missing_holder(state: ControlState, is_copied: Callable[[str], bool]) -> int:
     """Return a member that is down, and may have later writes to some stores than the cluster serves; 0 if there is none."""
     awaited = (each.holder for each in state.awaited_copies if each.kind is LossKind.BEHIND and any(map(is_copied, each.stores)))

@@ -13,6 +13,7 @@ from hypercache.cluster_state.remotes import (
     KEEP_OR_DELETE,
     covered_stores,
     covers,
+    fewest_copies,
     hold_reason,
     is_demoted,
     losses_of,
@@ -308,8 +309,7 @@ class RemoteMember:
         """Return whether a standby still has all that it had at the time of a summary. A restart can lose the last second."""
         state, boots = self._state, self._boots()
         restarts = sum(boots.get(node_id, boot) != boot for node_id, boot in received.boots.items())
-        copies = min(len(state.ring), state.replicas, *(state.replicas_of(name) for name in remote.copied_stores))
-        return received.timed is not None and received.timed.standby_losses == losses and restarts < copies
+        return received.timed is not None and received.timed.standby_losses == losses and restarts < fewest_copies(state, remote)
 
     def reports(self) -> list[RemoteReport]:
         """Describe all remotes by their latest summaries."""

@@ -380,11 +380,11 @@ class Target:
                     continue
                 if is_replaced:
                     raise self._registration.replaced()
-                if is_written:
-                    raise self.guards.stopped()
                 if self._registration.has_written and not self._connections.is_tracked and not isinstance(cause, StartOverError):
                     raise StartOverError(str(cause))
                 self._accept(cluster)
+                if is_written:
+                    raise self.guards.stopped()
                 return
             if is_last:
                 raise TransferError(f"no node of the cluster is available: {failure}")

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults
 
 from hypercache.cluster_state._holders import by_holders
-from hypercache.cluster_state.remotes import covered_stores, covers, losses_of
+from hypercache.cluster_state.remotes import covered_stores, fewest_copies, losses_of
 from hypercache.errors import MalformedMessageError, RemoteError
 from hypercache.remote.messages import Incarnation, Part, Receipt
 from hypercache.remote.standby.receiver import accepting_remote
@@ -79,10 +79,8 @@ class Gateway:
         state = self._cluster.state()
         members = (state.members[each.node_id] for each in state.ring if each.node_id in state.members)
         boots = {each.node_id: each.boot if each.may_be_primary else 0 for each in members}
-        copies = [state.replicas_of(name) for name in state.stores if covers(state, remote, name)]
         placement = xxhash.xxh64_intdigest(msgspec.msgpack.encode((state.ring, state.layout))) or 1
-        fewest = min(len(state.ring), state.replicas, *copies)
-        now = Incarnation(state.ring_version, losses_of(state, remote), boots, fewest, placement)
+        now = Incarnation(state.ring_version, losses_of(state, remote), boots, fewest_copies(state, remote), placement)
         return now if then is None or not then.placement else replace(now, interrupted=self._interrupted(remote, then, now))
 
     def _interrupted(self, remote: Remote, then: Incarnation, now: Incarnation) -> tuple[str, ...]:
