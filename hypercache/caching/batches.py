@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from inspect import Parameter
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
 
+from .checks import AmbiguousCallError
 from .clients import Client
 from .fill import ABSENT, Batch
 from .functions import AsyncWrapper, FunctionCache, FunctionCall, SyncWrapper, TakesCls, TakesSelf, Unrelated
 from .items import Item
-from .keys import AmbiguousCallError, Arguments, CallKeys
+from .keys import Arguments, CallKeys
 from .local import MISSING
 from .policy import Policy
 from .requests import delete
@@ -43,10 +44,7 @@ class _BatchCall(FunctionCall):
 
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """Run the function for the ids of these items."""
-        name, results = (
-            self.cache.keys.name,
-            await self.kind.run(self.cache.function, *self.with_ids([item.argument for item in items])),
-        )
+        name, results = self.cache.keys.name, await self._run(*self.with_ids([item.argument for item in items]))
         if not isinstance(results, Mapping):
             raise TypeError(f"{name} must return a mapping from id to result, not a {type(results).__qualname__}")
         values = [results.get(item.argument, ABSENT) for item in items]
@@ -90,23 +88,25 @@ class BatchCache(FunctionCache):
         ids = bound.arguments[self._ids]
         if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
             raise TypeError(f"{self._ids} must be a list of ids, not a {type(ids).__qualname__}")
-        return list(dict.fromkeys(ids)), _BatchCall(self, kind, args, kwargs, place)
+        return list(dict.fromkeys(ids)), _BatchCall(self, kind, args, kwargs, None, place)
 
     def keys_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Return the key of each distinct id."""
         ids, call = self._split(SyncTransport, args, kwargs)
-        return [self.keys.key(*call.with_ids(each)) for each in ids]
+        return [self.key(*call.with_ids(each)) for each in ids]
 
     async def invalidate(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> int:
         """Delete the results of a call, and return their number."""
         ids, call = self._split(kind, args, kwargs)
-        return await delete(self.connect(kind), [key for each in ids for key in self.keys.all_keys(*call.with_ids(each))])
+        return await delete(self.connect(kind), [key for each in ids for key in self.all_keys(*call.with_ids(each))])
 
     async def get(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[Any, Any]:
         """Return the results that exist, in the order of their ids."""
         began, (ids, call) = time.monotonic(), self._split(kind, args, kwargs)
+        check = self.check_of(*call.with_ids(ids[0])) if ids else None
+        call, key_of = (call, self.keys.key) if check is None else (replace(call, check=check), check.first_key)
         try:
-            keys = {each: self.keys.key(*call.with_ids(each)) for each in ids}
+            keys = {each: key_of(*call.with_ids(each)) for each in ids}
         except AmbiguousCallError:
             keys, transport = {each: str(index) for index, each in enumerate(ids)}, None
         else:
@@ -118,7 +118,8 @@ class BatchCache(FunctionCache):
                 item.value = value
         else:
             for item in remote:
-                item.value = self.get_locally(transport, item.key, time.monotonic())
+                is_trusted = check is None or check.is_trusted
+                item.value = self.get_locally(transport, item.key, time.monotonic()) if is_trusted else MISSING
             if remote := [item for item in remote if item.value is MISSING]:
                 await Batch(transport, self._policy, call.compute, began, call=call).resolve(remote)
         return {each: items[key].value for each, key in keys.items() if items[key].value is not ABSENT}

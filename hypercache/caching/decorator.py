@@ -71,8 +71,8 @@ def cached(
         stale_if_error: how long after ``ttl`` and ``stale`` a result is returned if the function raises an exception.
         background: whether a stale result is recomputed in a thread or task, so that no caller waits.
         jitter: the largest share by which each ``ttl`` is shortened at random, such as 0.1.
-        supplied: the parameters that the decorators below supply, or ``()`` if they pass all arguments on. By default, the
-            function's signature is believed if each decorator is seen to pass its arguments on, or belongs to a library.
+        supplied: the parameters that the decorators below supply, or ``()`` if they pass all arguments on. By default, a call
+            whose arguments reach the function in other positions is identified by all of them.
 
     Raises:
         ValueError: a time is out of range, ``tags``, ``ignore`` or ``supplied`` names an unknown parameter, or the function's

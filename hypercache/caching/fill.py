@@ -16,6 +16,7 @@ from typing import Any, Final
 from redis import exceptions
 
 from . import failures
+from .checks import Verdict
 from .clients import is_async, socket_timeout, synchronous_client
 from .computations import Computation, Computations, Deadlock, running
 from .forking import reset_if_forked
@@ -143,6 +144,7 @@ class Batch:
     ) -> None:
         reset_if_forked()
         self._call = call
+        self._check = None if call is None else call.check
         self._origin = transport.shared.origin
         self._mark = b"" if self._origin is None else self._origin.mark
         self._transport = transport
@@ -185,6 +187,7 @@ class Batch:
                 continue
             self._refresh(_in_state(State.REFRESH, items))
             await self._share_failures(items)
+            await self._lease_spares(_in_state(State.COMPUTE, items) + _in_state(State.SHARE, items))
             self._claim(items)
             await self._release([item for item in items if item.state is not State.COMPUTE])
             if computing := _in_state(State.COMPUTE, items):
@@ -228,19 +231,21 @@ class Batch:
             await self._requests.run([("DEL", item.key) for item in unreadable])
         await self._release(_in_state(State.DONE, items))
 
-    def _is_marked_by_tag(self, data: bytes) -> bool:
-        """Return whether a value's mark is a tag, because earlier releases could not read the value with a trailer."""
-        is_marking = self._origin is not None and self._origin.is_marking
-        return is_marking and (data == _ABSENT_DATA or not allows_trailer(self._policy.serializer))
+    def _takes_trailer(self, data: bytes) -> bool:
+        """Return whether earlier releases could read a value with a trailer. Otherwise its marks are tags."""
+        return data != _ABSENT_DATA and allows_trailer(self._policy.serializer)
 
     async def _check_origins(self, items: list[Item], values: list[Any]) -> None:
-        """Find the values that another function of the same name has stored."""
-        if (origin := self._origin) is None:
+        """Find the values that another function of the same name has stored, or that may belong to another call."""
+        origin, check = self._origin, self._check if self._check is not None and not self._check.is_trusted else None
+        if origin is None and check is None:
             return
         read = {item: data for item, data in zip(items, values, strict=True) if isinstance(data, bytes)}
-        tagged = {item: data for item, data in read.items() if self._is_marked_by_tag(data)}
+        is_marking = origin is not None and origin.is_marking
+        tagged = {item: data for item, data in read.items() if (is_marking or check) and not self._takes_trailer(data)}
         for item, data in read.items():
-            item.is_foreign = item in tagged or not origin.owns(data)
+            item.is_foreign = origin is not None and ((is_marking and item in tagged) or not origin.owns(data))
+            item.is_unproven = check is not None and item.is_assumed and (item in tagged or not check.accepts(data, ()))
         if tagged:
             keys = [item.key for item in tagged]
             replies = await self._requests.attempt(keys[0], partial(self._transport.tags_and_values, keys))
@@ -248,8 +253,11 @@ class Batch:
             for (item, data), tags, current in zip(tagged.items(), replies[::2], replies[1::2], strict=True):
                 if isinstance(tags, Exception):
                     self._tolerate(item, tags)
-                else:
+                    continue
+                if origin is not None and is_marking:
                     item.is_foreign = current != data or not origin.owns_tagged(tags)
+                if check is not None and item.is_unproven:
+                    item.is_unproven = current != data or not check.accepts(b"", tags)
 
     def _classify(self, item: Item, reply: Any, *, is_expired: bool) -> None:
         if isinstance(reply, Exception):
@@ -276,7 +284,7 @@ class Batch:
         """Give an item a stored value. If that is unreadable or another function's, return False and have the key deleted, once."""
         if item.is_foreign:
             _clashes.warn(_NAME_CLASH, item.key)
-        else:
+        elif not item.is_unproven:
             try:
                 item.value = deserialize(self._policy, data)
             except Exception as error:  # noqa: BLE001 - for example, the class of a pickled value has been renamed
@@ -338,7 +346,7 @@ class Batch:
                 item.state = State.COMPUTE
                 return
             data = await self._transport.result(other.data, max(0, min(other.deadline, self._give_up_at) - time.monotonic()))
-        item.is_foreign = False
+        item.is_foreign = item.is_unproven = False
         if data is None:
             item.state = State.SHARE if time.monotonic() < self._give_up_at else State.COMPUTE
         elif not self._load(item, data, "miss"):
@@ -431,17 +439,53 @@ class Batch:
             self._abandon(changed)
             await self._release(changed)
 
+    async def _lease_spares(self, items: list[Item]) -> None:
+        """Lease the other keys that the results may turn out to belong under. Once another call has shown which, move there."""
+        call, check = self._call, self._check
+        if call is None or check is None or check.is_settled:
+            return
+        candidates = {item: check.keys(*call.arguments(item)) for item in items if item.is_assumed}
+        leased = {item: keys for item, keys in candidates.items() if item.token is not None and check.later_verdict is None}
+        spares = [(item, verdict, key) for item, keys in leased.items() for verdict, key in keys.items() if key != item.key]
+        replies = await self._requests.run([(FETCH, key, *self._policy.fetch_arguments) for _, _, key in spares])
+        for (item, verdict, key), reply in zip(spares, replies, strict=True):
+            _, data, token = (None, None, None) if isinstance(reply, Exception) else reply
+            if token is not None:
+                item.spares[key] = token
+            if data is not None:
+                check.adopt(verdict, data)
+        if (known := check.later_verdict) not in (None, Verdict.PASSED):
+            await self._release(list(candidates))
+            for item, keys in candidates.items():
+                item.key, item.state = (keys[known], State.FETCH) if known in keys else (item.key, State.COMPUTE)
+                item.watch, item.is_assumed, item.was_deleted = None, False, False
+
+    async def _follow_check(self, candidates: dict[Item, dict[Verdict, str]], *, has_failed: bool = False) -> None:
+        """Take their keys from the items for which the computation has shown them to be wrong. Use the spare leases instead."""
+        if self._check is None or (verdict := self._check.verdict) is None:
+            return
+        moved = {item: keys.get(verdict, "") for item, keys in candidates.items() if keys.get(verdict) != item.key}
+        tokens = {item: item.spares.pop(key) for item, key in moved.items() if key in item.spares and not has_failed}
+        self._abandon(list(moved))
+        await self._release(list(moved))
+        for item, token in tokens.items():
+            item.key, item.token = moved[item], token
+
     async def _compute(self, items: list[Item]) -> Sequence[Any]:
         await self._disown_if_changed(items)
-        began = time.monotonic()
+        call, check, began = self._call, self._check, time.monotonic()
+        # The keys are derived first, because the function may change its arguments.
+        candidates = {item: check.keys(*call.arguments(item)) for item in items} if call and check and not check.is_settled else {}
         try:
             with running(item.computation for item in items if item.computation is not None):
                 values = await self._function(items)
         except Exception as error:
             self._recorder.record("failure", time.monotonic() - began)
+            await self._follow_check(candidates, has_failed=True)
             await self._report(items, error)
             raise
         self._recorder.record("computation", time.monotonic() - began)
+        await self._follow_check(candidates)
         return values
 
     def _copy_arguments(self) -> None:
@@ -599,11 +643,14 @@ class Batch:
             # A deadline in the past deletes an older value, and the reply shows whether waiting calls may use the result.
             expiry, item.is_transient = ("PXAT", 1), True
         names = list(item.tag_list)
-        if self._origin is not None and self._origin.is_marking:
-            if self._is_marked_by_tag(data):
-                names += self._origin.tags
-            else:
-                data += self._origin.trailer
+        takes_trailer = self._takes_trailer(data)
+        # The origin comes last, where release 0.5.0 looks for it.
+        origin = self._origin if self._origin is not None and self._origin.is_marking else None
+        for marks in (None if self._check is None else self._check.proof, origin):
+            if marks is not None and takes_trailer:
+                data += marks.trailer
+            elif marks is not None:
+                names += marks.tags
         tags = ("TAGS", len(names), *names) if names else ()
         return data, ("SET", item.key, data, "IFLEASE", item.token, *expiry, *tags)
 
@@ -621,7 +668,8 @@ class Batch:
         """Release the leases that these items still hold. After an error, a probe ends them or they time out."""
         commands: list[Command] = [(RELEASE, item.key, item.token) for item in items if item.token is not None]
         for item in items:
-            item.token = None
+            commands += [(RELEASE, *each) for each in item.spares.items()]
+            item.token, item.spares = None, {}
         if commands:
             await self._requests.run(commands, holds_leases=True)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial, update_wrapper
 from time import monotonic
@@ -11,11 +12,12 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from redis.exceptions import RedisClusterException, RedisError
 
+from .checks import AmbiguousCallError, Check, CheckedKeys, UncheckedCallError
 from .classmethods import is_in_plain_class_method, watch_class_body
 from .clients import Client, resolve
 from .fill import ABSENT, Batch, deserialize, value_of_hit
 from .items import Item
-from .keys import AmbiguousCallError, Arguments, CallKeys, Tag
+from .keys import Arguments, CallKeys, Tag
 from .local import MISSING, LocalTier
 from .policy import Duration, Policy
 from .requests import delete, invalidate, invalidation
@@ -54,6 +56,7 @@ class FunctionCall:
     kind: type[Transport]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+    check: Check | None
 
     @property
     def modifies_arguments(self) -> bool:
@@ -66,11 +69,17 @@ class FunctionCall:
 
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """Run the function."""
-        return [await self.kind.run(self.cache.function, self.args, self.kwargs)]
+        return [await self._run(self.args, self.kwargs)]
+
+    async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        with nullcontext() if self.check is None else self.check.running(args, kwargs):
+            return await self.kind.run(self.cache.function, args, kwargs)
 
     def is_unchanged(self, item: Item) -> bool:
         """Return whether the arguments still have an item's key."""
         try:
+            if self.check is not None:
+                return item.key in self.check.keys(*self.arguments(item)).values()
             return self.cache.keys.key(*self.arguments(item)) == item.key
         except Exception:  # noqa: BLE001 - they had a key when the call began
             return False
@@ -93,6 +102,9 @@ class FunctionCache:
     ) -> None:
         self.function = function
         self.keys = keys
+        self.checked = None if keys.observed is None else CheckedKeys(keys)
+        self.key, self.all_keys = (self.checked or keys).key, (self.checked or keys).all_keys
+        self.trusted_key = keys.key if self.checked is None else self.checked.trusted_key
         self._client = client
         self._policy = policy
         self._local = LocalTier(local, policy.kept_ms, partial(deserialize, policy)) if local else None
@@ -143,12 +155,12 @@ class FunctionCache:
     def call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the result of a synchronous function. Hits are handled here, because a coroutine would cost too much time."""
         try:
-            began, key = monotonic(), self.keys.key(args, kwargs)
-        except AmbiguousCallError:
-            transport = None
-        else:
-            transport = self.transport(SyncTransport)
-        if transport is None:
+            began, key = monotonic(), self.trusted_key(args, kwargs)
+        except UncheckedCallError:
+            key = None
+        if key is None:
+            return run_sync(self._call_unchecked(SyncTransport, args, kwargs))
+        if (transport := self.transport(SyncTransport)) is None:
             return self.function(*args, **kwargs)
         if self._local is not None and (value := self.get_locally(transport, key, began)) is not MISSING:
             return value
@@ -162,12 +174,12 @@ class FunctionCache:
     async def call_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Like `call`, for a coroutine function."""
         try:
-            began, key = monotonic(), self.keys.key(args, kwargs)
-        except AmbiguousCallError:
-            transport = None
-        else:
-            transport = self.transport(AsyncioTransport)
-        if transport is None:
+            began, key = monotonic(), self.trusted_key(args, kwargs)
+        except UncheckedCallError:
+            key = None
+        if key is None:
+            return await self._call_unchecked(AsyncioTransport, args, kwargs)
+        if (transport := self.transport(AsyncioTransport)) is None:
             return await self.function(*args, **kwargs)
         if self._local is not None and (value := self.get_locally(transport, key, began)) is not MISSING:
             return value
@@ -178,10 +190,36 @@ class FunctionCache:
         value = value_of_hit(transport, self._policy, key, reply, began)
         return await self._fill(transport, key, reply, began, args, kwargs) if value is MISSING else value
 
+    def check_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Check | None:
+        """Return the check of a call, if the function needs one."""
+        return None if self.checked is None else self.checked.check(args, kwargs)
+
+    async def _call_unchecked(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Like `call`, if it is not known yet whether a value under the call's key is its own."""
+        began, check = monotonic(), self.check_of(args, kwargs)
+        assert check is not None
+        try:
+            key = check.first_key(args, kwargs)
+        except AmbiguousCallError:
+            transport = None
+        else:
+            transport = self.transport(kind)
+        if transport is None:
+            return await kind.run(self.function, args, kwargs)
+        return await self._fill(transport, key, None, began, args, kwargs, check)
+
     async def _fill(
-        self, transport: Transport, key: str, reply: Any, began: float, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        transport: Transport,
+        key: str,
+        reply: Any,
+        began: float,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        check: Check | None = None,
     ) -> Any:
-        call, item = FunctionCall(self, type(transport), args, kwargs), Item(key, partial(self.keys.tags, args, kwargs))
+        call = FunctionCall(self, type(transport), args, kwargs, check or self.check_of(args, kwargs))
+        item = Item(key, partial(self.keys.tags, args, kwargs))
         await Batch(transport, self._policy, call.compute, began, call=call).resolve([item], reply)
         return None if item.value is ABSENT else item.value
 
@@ -266,13 +304,11 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
 
     def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
         """Return the key under which the result for these arguments is cached."""
-        return self._cache.keys.key(self._with_instance(args), kwargs)
+        return self._cache.key(self._with_instance(args), kwargs)
 
     def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
         """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
-        return bool(
-            run_sync(delete(self._cache.connect(SyncTransport), self._cache.keys.all_keys(self._with_instance(args), kwargs)))
-        )
+        return bool(run_sync(delete(self._cache.connect(SyncTransport), self._cache.all_keys(self._with_instance(args), kwargs))))
 
 
 class AsyncCachedFunction(AsyncWrapper[_P], Generic[_P, _R]):
@@ -305,10 +341,8 @@ class AsyncCachedFunction(AsyncWrapper[_P], Generic[_P, _R]):
 
     def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
         """Return the key under which the result for these arguments is cached."""
-        return self._cache.keys.key(self._with_instance(args), kwargs)
+        return self._cache.key(self._with_instance(args), kwargs)
 
     async def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
         """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
-        return bool(
-            await delete(self._cache.connect(AsyncioTransport), self._cache.keys.all_keys(self._with_instance(args), kwargs))
-        )
+        return bool(await delete(self._cache.connect(AsyncioTransport), self._cache.all_keys(self._with_instance(args), kwargs)))

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Protocol
 
+from .checks import Check
 from .computations import Computation, Watch
-from .keys import Tag
+from .keys import Arguments, Tag
 from .statistics import Event
 
 
@@ -42,6 +43,9 @@ class Item:
     was_deleted: bool = False  # because its stored value could not be deserialized
     is_transient: bool = False  # its result must not be cached
     is_foreign: bool = False  # the tags of the value that was read last show that another function has stored it
+    is_unproven: bool = False  # the value that was read last does not show that decorators pass on calls like this one
+    is_assumed: bool = True  # the key is the first that was tried; see `checks`
+    spares: dict[str, bytes] = field(default_factory=dict)  # the leases on the other keys that the result may belong under
     watch: Watch | None = None
     notice: bytes | None = None  # the notice of a failure when the call began to wait for another process
     subscribed_at: float = -math.inf
@@ -57,6 +61,13 @@ class Call(Protocol):
     @property
     def modifies_arguments(self) -> bool:
         """Whether the function is known to change them itself."""
+
+    @property
+    def check(self) -> Check | None:
+        """Verifies that decorators pass the arguments on, unless that is known."""
+
+    def arguments(self, item: Item) -> Arguments:
+        """Return the arguments that an item's key and tags are derived from."""
 
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """See `Compute`."""

@@ -14,10 +14,19 @@ from types import BuiltinMethodType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 
 from .identity.origins import origin_of, origin_of_named
-from .identity.signatures import POSITIONAL, VARIADIC, Change, accepted_by, layers, modifies, named_by_wrappers, signature_of
+from .identity.signatures import (
+    POSITIONAL,
+    VARIADIC,
+    Accepted,
+    Change,
+    accepted_by,
+    layers,
+    modifies,
+    named_by_wrappers,
+    signature_of,
+)
 from .identity.values import SIMPLE, canonical, find, import_name, is_identifiable, snapshot
 from .limits import CALL_SHAPES_MAX_COUNT
-from .statistics import log
 
 Tag = str | bytes
 Tags = Tag | Iterable[Tag]
@@ -27,17 +36,11 @@ _Shape = tuple[Callable[[tuple[Any, ...]], Any], tuple[Any, ...]]
 """A function that picks the identifying values from a call's positional, named and default arguments; and those defaults."""
 
 _EMPTY_DIGEST: Final = blake2b(digest_size=16)
-_RECEIVERS: Final = ("self", "cls")
+RECEIVERS: Final = ("self", "cls")
 _IGNORED: Final = object()
 _IN_PLACE: Final = (Change.INDIRECT, Change.KEYWORDS)
 """The changes that leave positional arguments in place."""
-_MOVING: Final = (Change.UNREAD, Change.UNKNOWN)
-"""The changes that may not."""
 _FIELD_ROOT: Final = re.compile(r"[^.\[]*")
-
-
-class AmbiguousCallError(TypeError):
-    """A call has no key, because it is not known which parameters get its arguments. It runs without the cache."""
 
 
 def tag_list(tags: Tags) -> list[Tag]:
@@ -66,15 +69,14 @@ class CallKeys:
         self._ignored = {ignore} if isinstance(ignore, str) else set(ignore)
         self._tags = tags if callable(tags) else tag_list(tags)
         self._reported = signature_of(function)
+        self.is_doubtful = False
+        """Whether a wrapper is seen to rebuild the arguments, so that the assumption is often wrong."""
         self._declared = {supplied} if isinstance(supplied, str) else set(supplied or ())
-        if supplied is None:
-            self._signature, self._change = accepted_by(function, self._ignored)
-        else:
-            self._signature = _without_positions(self._reported, self._declared)
-            self._change = Change.KNOWN if self._declared else Change.NONE
-        if key is not None and self._change in _MOVING and self._is_for_reported_parameters(key):
-            self._signature = self._reported
-        self.signature: Final = self._reported if self._change in _MOVING else self._signature
+        accepted = self._accepted_by(function) if supplied is None else self._declared_by(function)
+        self._signature, self._change = accepted.signature, accepted.change
+        self.observed: Final = accepted.source if accepted.is_assumed else None
+        """The function that is assumed to get the arguments in their positions. `checks` verifies that."""
+        self.signature: Final = self._reported if self._change is Change.UNKNOWN else self._signature
         """The parameters that tags and the ids of a batch refer to."""
         parameters, instances = self._signature.parameters, _instances_of(function)
         unknown = self._ignored - {*parameters, *self._reported.parameters, *instances, *_receiver_of(function)}
@@ -95,7 +97,6 @@ class CallKeys:
             else origin_of(function, self.name, key, instances.values(), unkeyed)
         )
         self.modifies_arguments: Final = modifies(function, self._reported.parameters.keys() - self._ignored)
-        self._has_warned = False
         # `Signature.bind` takes longer than a local hit may. So each shape of a call is bound once, to positions.
         self._shapes: dict[object, _Shape] = {}
         self._is_variadic = any(each.kind in VARIADIC for each in parameters.values())
@@ -107,14 +108,27 @@ class CallKeys:
         self._template = "dict(" + ",".join(f"{name!a}:%s" for name in self._identifying) + ")"
         self._simple_template = self._template.replace("%s", "%a")
 
-    def _is_for_reported_parameters(self, key: Callable[..., object]) -> bool:
-        """Return whether a key function is written for the function within a wrapper, rather than for the wrapper."""
-        own, reported = (
-            [name for name in each if name not in _RECEIVERS][:1] for each in (_names_of(key), self._reported.parameters)
+    def _declared_by(self, function: Any) -> Accepted:
+        signature = _without_positions(self._reported, self._declared)
+        return Accepted(signature, function, Change.KNOWN if self._declared else Change.NONE)
+
+    def _accepted_by(self, function: Any) -> Accepted:
+        """Return the parameters that keys follow. `key` and `ignore` show whose parameters the application means."""
+        accepted = accepted_by(function, self._ignored)
+        own, reported, taken = (
+            [name for name in names if name not in RECEIVERS]
+            for names in (_names_of(self._key) if self._key else (), self._reported.parameters, accepted.signature.parameters)
         )
-        if self._change is Change.UNREAD:  # unless it leaves out the first parameter
-            return own == reported or self._reported.parameters.keys().isdisjoint(own)
-        return bool(own) and own == reported and own[0] not in self._signature.parameters
+        if accepted.change is not Change.UNKNOWN:
+            if accepted.is_assumed and own and own[0] in taken[1:]:  # the key function leaves out a supplied parameter
+                return Accepted(signature_of(lambda *args, **kwargs: None), function, Change.UNKNOWN)
+            return accepted
+        positional = {name for name in reported if self._reported.parameters[name].kind in POSITIONAL}
+        meant = self._ignored & positional if self._key is None else {*own[:1]} & {*reported[:1]}
+        if meant - {*taken}:
+            self.is_doubtful = True
+            return Accepted(self._reported, layers(function)[-1], is_assumed=True)
+        return accepted._replace(is_assumed=False)
 
     def _split_instances(self, function: Any, instances: Mapping[str, object]) -> tuple[tuple[object, ...], tuple[object, ...]]:
         """Return the objects of bound methods that belong in the keys, and those that only the origin can distinguish."""
@@ -148,15 +162,46 @@ class CallKeys:
 
     def all_keys(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[str]:
         """Return the keys to invalidate for a call. Behind a wrapper that changes arguments, its spellings may differ in key."""
-        keys = []
-        with suppress(AmbiguousCallError):
-            keys.append(self.key(args, kwargs))
-        if self._change not in (Change.NONE, Change.KNOWN):
-            with suppress(TypeError):
-                for spelling in _spellings(self.signature.bind_partial(*args, **kwargs)):
-                    with suppress(TypeError):
-                        keys.append(self.key(*spelling))
+        keys = [self.key(args, kwargs)]
+        if self._change > Change.KNOWN:
+            for spelling in self.spellings(args, kwargs):
+                with suppress(TypeError):
+                    keys.append(self.key(*spelling))
         return list(dict.fromkeys(keys))
+
+    def spellings(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Iterator[Arguments]:
+        """Yield the ways to write a call."""
+        with suppress(TypeError):
+            yield from _spellings(self.signature.bind_partial(*args, **kwargs))
+
+    def key_as_passed(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        """Return a key for a call whose positional arguments may reach any parameter, so that all count but the receiver."""
+        receiver = next((name for name in list(self.signature.parameters)[:1] if name in RECEIVERS), None)
+        start = int(receiver is not None and (self._key is not None or receiver in self._ignored))
+        named = {name: value for name, value in kwargs.items() if not self.ignores(name)}
+        chosen = "" if self._key is None else self._text_of(self.bind(args, kwargs))  # it may depend on more than the arguments
+        return self.key_of(f"{chosen};{canonical([self._instances, args[start:], named])}")
+
+    def key_of(self, text: str) -> str:
+        """Return the key for a text that identifies a call."""
+        return f"{self.name}:{blake2b(text.encode(), digest_size=_EMPTY_DIGEST.digest_size).hexdigest()}"
+
+    @property
+    def hidden(self) -> list[int]:
+        """The positions of the arguments that the keys may leave out, other than the receiver."""
+        names = [each.name for each in self.signature.parameters.values() if each.kind in (*POSITIONAL, each.VAR_POSITIONAL)]
+        return [index for index, name in enumerate(names) if name not in RECEIVERS and (self._key or name in self._ignored)]
+
+    @property
+    def keyed_defaults(self) -> dict[str, Any]:
+        """The defaults that get the same key whether or not a call passes them."""
+        is_spelled = self._change in _IN_PLACE
+        return {name: value for name, value in self._defaults.items() if not (is_spelled or self.ignores(name))}
+
+    @property
+    def has_tags(self) -> bool:
+        """Whether calls may have tags."""
+        return bool(self._tags)
 
     def ignores(self, parameter: str) -> bool:
         """Return whether a parameter is left out of the keys."""
@@ -173,10 +218,20 @@ class CallKeys:
         call.apply_defaults()
         return call
 
+    def assign(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> inspect.BoundArguments | None:
+        """Like `bind`, but without defaults and the keywords for a wrapper. Return None if the call does not fit."""
+        parameters = self.signature.parameters
+        if self._change in _IN_PLACE and not any(each.kind is each.VAR_KEYWORD for each in parameters.values()):
+            kwargs = {name: value for name, value in kwargs.items() if name in parameters}
+        with suppress(TypeError):
+            call = self.signature.bind_partial(*args, **kwargs)
+            return call if self._required <= call.arguments.keys() else None
+        return None
+
     def snapshot(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
         """Return the arguments of a call, with copies of the data that identifies it."""
         names = [each.name for each in self.signature.parameters.values() if each.kind in POSITIONAL]
-        shared = {*self._ignored, *_RECEIVERS}
+        shared = {*self._ignored, *RECEIVERS}
         values: dict[int | str, Any] = dict([*enumerate(args), *kwargs.items()])
         kept = shared | {position for position, name in enumerate(names) if name in shared}
         values |= {place: snapshot(value) for place, value in values.items() if place not in kept}
@@ -185,8 +240,6 @@ class CallKeys:
     def _identity(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         if self._change in _IN_PLACE:
             text = self._spelled_identity(args, kwargs)
-        elif self._change in _MOVING and self._signature is self._reported:
-            text = self._doubtful_identity(args, kwargs)
         else:
             call = self.bind(args, kwargs, self._signature)
             text = self._wrapped_identity(call) if self._change and self._key is None else self._text_of(call)
@@ -207,33 +260,10 @@ class CallKeys:
         """Return how a call differs from its shortest form: the defaults that it passes, and its needless keywords."""
         given = [call.signature.parameters[name] for name in call.arguments if name not in self._ignored]
         defaults = [
-            each.name for each in given if each.default is not each.empty and _is_same(call.arguments[each.name], each.default)
+            each.name for each in given if each.default is not each.empty and is_same(call.arguments[each.name], each.default)
         ]
         needless = sorted({each.name for each in given if each.name in named} - _shortest(call)[1].keys())
         return f";{defaults}{needless}" if defaults or needless else ""
-
-    def _doubtful_identity(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        """Identify a call by a key function. If that may get the wrong arguments, all of them count as well."""
-        if not _accepts(self._reported, (None, *args), kwargs):
-            return self._text_of(self.bind(args, kwargs)) + self._spelling(self._reported.bind_partial(*args, **kwargs), ())
-        start = int(next(iter(self._reported.parameters), None) in _RECEIVERS)
-        self._warn()
-        try:
-            return f"{self._text_of(self.bind(args, kwargs))};{canonical([args[start:], dict(kwargs)])}"
-        except Exception as error:  # a key function may raise anything for the wrong arguments
-            raise self._ambiguity(error) from error
-
-    def _ambiguity(self, error: Exception) -> AmbiguousCallError:
-        return AmbiguousCallError(f"{self.name} needs supplied=, because a decorator may move its arguments: {error}")
-
-    def _warn(self) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "a decorator may move the arguments of %s, so they count despite key= or ignore=; "
-                "name the parameters that it supplies with supplied=, or pass supplied=()",
-                self.name,
-            )
 
     def _text_of(self, call: inspect.BoundArguments) -> str:
         if self._key is not None:
@@ -248,10 +278,8 @@ class CallKeys:
         call.arguments.update(dict.fromkeys(self._ignored & call.arguments.keys(), _IGNORED))
         args, kwargs = _shortest(call)
         kwargs = {name: value for name, value in kwargs.items() if name not in self._ignored}
-        if args and any(name in _RECEIVERS and name in self._ignored for name in list(self._reported.parameters)[:1]):
+        if args and any(name in RECEIVERS and name in self._ignored for name in list(self._reported.parameters)[:1]):
             args = (_IGNORED, *args[1:])
-        if self._change in _MOVING and self._ignored:
-            args = self._without_ignored(args, kwargs)
         with suppress(TypeError):
             reported = self._reported.bind(*args, **kwargs)
             is_aligned = all((value is _IGNORED) == (name in self._ignored) for name, value in reported.arguments.items())
@@ -260,22 +288,6 @@ class CallKeys:
                 reported.apply_defaults()
                 return self._text_of(reported)
         return canonical([{position: value for position, value in enumerate(args) if value is not _IGNORED}, kwargs])
-
-    def _without_ignored(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
-        """Replace the arguments at ignored positions, unless the wrapper may have moved them."""
-        names = [each.name for each in self._reported.parameters.values() if each.kind in POSITIONAL]
-        ignored = {position for position, name in enumerate(names[: len(args)]) if name in self._ignored}
-        if _accepts(self._reported, args, kwargs) and not _accepts(self._reported, (None, *args), kwargs):
-            # No argument can have been inserted. But a wrapper that is seen to rebuild them may reorder them.
-            dropped = {each for each in ignored if self._change is Change.UNREAD or not is_identifiable(args[each])}
-            args = tuple(_IGNORED if index in dropped else each for index, each in enumerate(args))
-        if kept := [args[each] for each in ignored if args[each] is not _IGNORED]:
-            self._warn()
-            try:
-                canonical(kept)
-            except TypeError as error:
-                raise self._ambiguity(error) from error
-        return args
 
     def _apply(self, function: Callable[..., Any], call: inspect.BoundArguments) -> Any:
         """Call a key or tags function. If it has parameters that a wrapper supplies, they are None."""
@@ -326,7 +338,7 @@ def _shortest(call: inspect.BoundArguments) -> Arguments:
         if (
             can_be_left_out
             and parameter.default is not parameter.empty
-            and (value is _IGNORED or _is_same(value, parameter.default))
+            and (value is _IGNORED or is_same(value, parameter.default))
         ):
             del given[name]
         elif parameter.kind is parameter.POSITIONAL_ONLY:
@@ -335,7 +347,8 @@ def _shortest(call: inspect.BoundArguments) -> Arguments:
     return shortest.args, shortest.kwargs
 
 
-def _is_same(value: object, default: object) -> bool:
+def is_same(value: object, default: object) -> bool:
+    """Return whether two values have the same key."""
     with suppress(TypeError):
         return value is default or (type(value) is type(default) and canonical(value) == canonical(default))
     return False
@@ -345,7 +358,7 @@ def _spellings(call: inspect.BoundArguments) -> Iterator[Arguments]:
     """Yield a call with each choice of its defaults, and with each number of positional arguments."""
     call.apply_defaults()
     parameters = call.signature.parameters
-    defaults = [name for name, value in call.arguments.items() if _is_same(value, parameters[name].default)]
+    defaults = [name for name, value in call.arguments.items() if is_same(value, parameters[name].default)]
     choices = (each for count in range(len(defaults)) for each in combinations(defaults, count))
     for kept in (defaults, *islice(choices, CALL_SHAPES_MAX_COUNT)):
         given = {name: value for name, value in call.arguments.items() if name in kept or name not in defaults}

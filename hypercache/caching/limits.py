@@ -73,10 +73,8 @@ PROGRAM_FILES_MAX_COUNT: Final = 2000
 """The source files that are read to recognize the copies of a program. A larger program is identified by its path alone."""
 STATE_OBJECTS_MAX_COUNT: Final = 50_000
 """The functions, plain objects and cyclic references that are followed within an argument. Beyond it, the call raises TypeError."""
-WRAPPER_DEPTH_MAX_COUNT: Final = 3
-"""The nested helpers of a decorator whose code is read. Deeper ones count as code that cannot be read."""
 CALL_SHAPES_MAX_COUNT: Final = 64
-"""The combinations of positional and named arguments per function that are bound once. Others are bound at each call."""
+"""The combinations of positional and named arguments per function that are bound and checked once. Others are at each call."""
 
 ERROR_TEXT_MAX_COUNT: Final = 300
 """The characters of an error in a warning. The middle is left out: Sentinel's errors list each client, and end with the cause."""

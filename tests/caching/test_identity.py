@@ -638,16 +638,6 @@ def binding_names(function: Any) -> Any:
     return wraps(function)(lambda *args, **kwargs: function(**signature.bind(*args, **kwargs).arguments))
 
 
-def binding_default(function: Any) -> Any:
-    @wraps(function)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        bound = inspect.signature(function).bind(*args, **kwargs)
-        bound.arguments.setdefault("page", 7)
-        return function(*bound.args, **bound.kwargs)
-
-    return wrapper
-
-
 def binding_the_rest(function: Any) -> Any:
     signature = inspect.signature(partial(function, "db"))
     return wraps(function)(lambda *args, **kwargs: function(db="db", **signature.bind(*args, **kwargs).arguments))
@@ -668,7 +658,6 @@ PASSING_ON = {
 }
 OTHER_DEFAULTS = {
     "singledispatch": functools.singledispatch,
-    "bind": binding_default,
     "merging": wrapping(lambda f: lambda *args, **kwargs: f(*args, **{"page": 7, **kwargs})),
     "own keyword": wrapping(lambda f: lambda *args, page=7, **kwargs: f(*args, page=page, **kwargs)),
 }
@@ -707,7 +696,7 @@ def test_wrapper_with_other_defaults_moves_no_argument(released: ModuleType, wra
 
 
 @WITHOUT_FIRST
-@pytest.mark.parametrize("wrap", [*HIDDEN.values(), *OBSCURE.values()], ids=[*HIDDEN, *OBSCURE])
+@pytest.mark.parametrize("wrap", OBSCURE.values(), ids=OBSCURE)
 def test_argument_that_a_wrapper_moves_is_not_left_out(wrap: Any, options: dict[str, Any]) -> None:
     key = cached(ttl=1, **options)(wrap(history)).key
     assert len({key("ann"), key("bob"), key("ann", 2), key("bob", 2)}) == 4

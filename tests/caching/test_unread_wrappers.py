@@ -1,19 +1,28 @@
-"""A decorator whose code cannot be read causes misses, but never a wrong result. Only libraries are trusted."""
+"""What unread code does with the arguments is observed. It never causes a wrong result, and costs no hit if it passes them on."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
+import inspect
+import json
 import logging
+import marshal
+import pickle
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache, partial, update_wrapper, wraps
-from types import SimpleNamespace
+from types import FunctionType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache import cached, cached_batch
-from tests.caching.test_identity import Proxy, Supplying, passing, wrapping
+from hypercache.caching.identity.entries import watching
+from tests.caching.support import active_leases, commands
+from tests.caching.test_identity import HIDDEN, OBSCURE, PASSING_ON, Proxy, Supplying, history, passing, wrapping
+from tests.conftest import wait_until
 
 if TYPE_CHECKING:
     import redis
@@ -118,9 +127,158 @@ def test_argument_that_unread_code_supplies_hides_no_other(
     assert (len(caplog.records), "supplied=" in caplog.text) == (1, True)
 
 
-def test_key_function_with_other_names_hides_no_argument() -> None:
-    key = cached(ttl=1, key=lambda _, user, page=1: (user, page))(in_context(invoices)).key
-    assert key("u", 1) != key("v", 1)
+def in_library(body: str) -> Any:
+    scope = {"__name__": "library.retry", "__file__": "/venv/site-packages/library/retry.py", "unread": unread}
+    exec(f"make = lambda f: lambda *args, **kwargs: {body}", scope)
+    return wrapping(scope["make"])
+
+
+def unread(function: Any) -> Any:
+    return function
+
+
+def binding_default(function: Any) -> Any:
+    @wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        bound = inspect.signature(function).bind(*args, **kwargs)
+        bound.arguments.setdefault("page", 7)
+        return function(*bound.args, **bound.kwargs)
+
+    return wrapper
+
+
+CHANGING = {
+    **{f"hidden {name}": each for name, each in HIDDEN.items()},
+    **OBSCURE,
+    "library": in_library("unread(f)('db', *args, **kwargs)"),
+    "converting": in_library("unread(f)('db', *map(float, args), **kwargs)"),
+    "reordering": in_library("unread(f)(*args[:2][::-1], *args[2:], **kwargs)"),
+    "seen reordering": wrapping(lambda f: lambda *args, **kwargs: f(*args[:2][::-1], *args[2:], **kwargs)),
+    "by type": in_library("unread(f)(*['db'] * (type(args[0]) is int), *args, **kwargs)"),
+    "by count": in_library("unread(f)(*['db'] * (len(args) < 3), *args, **kwargs)"),
+    "default": in_library("unread(f)(*args, **({'page': 7} if len(args) < 3 else {}) | kwargs)"),
+    "bound default": binding_default,
+    "thread": wrapping(lambda f: lambda *args: EXECUTOR.submit(with_db, f, *args).result()),
+    "never called": in_library("unread(lambda db, user=None, page=1: (user, page))(*['db'] * bool(args), *args, **kwargs)"),
+}
+CALLS: list[tuple[tuple[Any, ...], dict[str, Any]]] = [
+    ((), {"db": "r0", "user": 2, "page": 1}),
+    ((), {"db": "r0", "user": 2}),
+    *((args, {}) for args in (("r1", 2, 1), ("r2", 2), (5, 2), (6, 2), (5,), (6,), (), (5, 3), (3, 2, 1))),
+    (("r1",), {"user": 3}),
+    (("r3", 2), {"page": 1}),
+]
+
+
+@pytest.mark.parametrize("serializer", [pickle, marshal], ids=["trailer", "tag"])
+@pytest.mark.parametrize(
+    "options", [{}, {"ignore": "db"}, {"key": lambda db, user, page: (user, page)}], ids=["all", "ignore", "key"]
+)
+@pytest.mark.parametrize("wrap", CHANGING.values(), ids=CHANGING)
+def test_no_call_gets_the_result_of_another(client: redis.Redis, wrap: Any, options: dict[str, Any], serializer: Any) -> None:
+    wrapped, expected = wrap(history), []
+    for args, kwargs in CALLS:
+        with contextlib.suppress(TypeError, IndexError, ValueError):
+            expected.append((args, kwargs, wrapped(*args, **kwargs)))
+    create = partial(cached(client, ttl=60, name="f", serializer=serializer, fail_open=False, **options), wrapped)
+    for calls in (expected, expected[::-1]):
+        client.flushall()
+        function = create()
+        for args, kwargs, result in calls * 2:
+            # A new function knows as little as another process.
+            assert (create()(*args, **kwargs), function(*args, **kwargs)) == (result, result), (args, kwargs)
+    assert (len(expected) > 3, active_leases(client)) == (True, 0)
+
+
+@OPTIONS
+@pytest.mark.parametrize("wrap", HIDDEN.values(), ids=HIDDEN)
+def test_observed_move_gives_each_call_its_own_key(client: redis.Redis, wrap: Any, options: dict[str, Any]) -> None:
+    function, calls = cached(client, ttl=60, **options)(wrap(history)), [("ann",), ("bob",), ("ann", 2), ("bob", 2)]
+    assert [function(*each) for each in calls] == [("ann", 1), ("bob", 1), ("ann", 2), ("bob", 2)]
+    assert {function.key(*each).encode() for each in calls} == set(client.keys())
+    assert client.dbsize() == 4
+
+
+@OPTIONS
+@pytest.mark.parametrize("name", ["library", "reassigning", "default"])
+def test_first_result_of_a_changed_call_is_stored_and_invalidated_for_all_processes(
+    client: redis.Redis, name: str, options: dict[str, Any]
+) -> None:
+    first, second, third = (cached(client, ttl=60, name="f", **options)(CHANGING[name](history)) for _ in range(3))
+    assert first(5, 2) == first(5, 2) == second(5, 2)
+    client.config_resetstat()
+    second(5, 2)
+    assert commands(client) == {"hypercache.fetch": 1}
+    assert [each.cache_stats().computations for each in (first, second)] == [1, 0]
+    assert (third.invalidate(5, 2), client.dbsize()) == (True, 0)
+
+
+def test_invalidation_during_the_first_computation_wins(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, name="f", ignore="db")(in_context(lambda db, user=None: function.invalidate(user)))
+    assert (function("ann"), client.dbsize()) == (False, 0)
+
+
+def test_calls_that_wait_for_the_first_do_not_get_its_exception_or_wait_for_each_other(client: redis.Redis) -> None:
+    together = threading.Barrier(2, timeout=20)
+
+    def load(db: Any, user: Any = None) -> Any:
+        if user == "ann":
+            waiting.extend(pool.submit(function, each) for each in ("bob", "cat"))
+            wait_until(lambda: client.info("clients")["blocked_clients"], 20)
+            raise LookupError
+        together.wait()
+        return user
+
+    function, waiting = cached(client, ttl=60, name="f", ignore="db")(in_context(load)), []
+    with ThreadPoolExecutor(2) as pool, pytest.raises(LookupError):
+        function("ann")
+    assert [each.result() for each in waiting] == ["bob", "cat"]
+
+
+def test_key_function_with_other_names_hides_no_argument(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, key=lambda _, user, page=1: (user, page))(in_context(invoices))
+    assert [function("u", 1), function("v", 1)] == [("u", 1), ("v", 1)]
+    assert function.key("u", 1) != function.key("v", 1)
+
+
+def test_equal_arguments_do_not_show_that_their_order_is_kept(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, ignore="db")(CHANGING["reordering"](history))
+    assert [function(1, 1), function(2, 3), function(4, 3)] == [(1, 1), (2, 1), (4, 1)]
+
+
+def stripping(function: Any) -> Any:
+    @wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        args = tuple(each.strip() if isinstance(each, str) else each for each in args)
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+PASSING = {
+    **{name: each for name, each in PASSING_ON.items() if name not in ("coroutine", "lru_cache")},
+    "unread": unread_passing,
+    "library": in_library("unread(f)(*args, **kwargs)"),
+    "stripping": stripping,
+    "copying": wrapping(lambda f: lambda *args, **kwargs: f(*list(args), **kwargs)),
+    "naming": wrapping(lambda f: lambda *args, **kwargs: f(**dict(zip(("db", "user", "page"), args, strict=False)), **kwargs)),
+    "converting": in_library("unread(f)(*(each.upper() if each == 'ann' else each for each in args), **kwargs)"),
+    "thread": wrapping(lambda f: lambda *args, **kwargs: EXECUTOR.submit(unread_passing(f), *args, **kwargs).result()),
+}
+
+
+@OPTIONS
+@pytest.mark.parametrize("serializer", [json, marshal], ids=["trailer", "tag"])
+@pytest.mark.parametrize("wrap", PASSING.values(), ids=PASSING)
+def test_wrapper_that_passes_the_arguments_on_costs_no_miss(
+    client: redis.Redis, caplog: pytest.LogCaptureFixture, wrap: Any, options: dict[str, Any], serializer: Any
+) -> None:
+    first, second = (cached(client, ttl=60, name="f", serializer=serializer, **options)(wrap(history)) for _ in range(2))
+    for function in (first, second):
+        function("r1", "ann"), function("r2", "ann"), function("r3", "ann", 1), function(object(), user="ann")
+    assert (first.cache_stats().misses, second.cache_stats().misses, client.dbsize(), caplog.text) == (1, 0, 1, "")
+    client.config_resetstat()
+    assert (second("r4", "ann")[1], commands(client)) == (1, {"hypercache.fetch": 1})
 
 
 @OPTIONS
@@ -128,7 +286,64 @@ def test_call_without_room_for_another_argument_is_not_doubted(caplog: pytest.Lo
     key = cached(ttl=1, **options)(unread_passing(invoices)).key
     assert key("r1", "u", 2) == key(object(), "u", 2) != key("r1", "v", 2)
     assert (key("r1", user="u") == key("r2", user="u"), caplog.text) == (True, "")
-    assert key("r1", "u") != key("r2", "u")
+
+
+def test_spellings_of_a_call_share_its_first_result(client: redis.Redis) -> None:
+    first, second = (cached(client, ttl=60, name="f")(unread_passing(lambda user, page=1: user)) for _ in range(2))
+    assert [first(7), first(7, 1), first(user=7), second(7, page=1), second(7)] == [7] * 5
+    assert (first.cache_stats().misses, second.cache_stats().misses, client.get(first.key(7))) == (1, 0, pickle.dumps(7))
+
+
+def test_argument_that_is_also_passed_to_an_ignored_parameter_has_not_moved(client: redis.Redis) -> None:
+    wrapped = in_library("unread(f)(*args, trace=args[0])")(lambda db, user, page=1, trace=None: user)
+    function = cached(client, ttl=60, name="f", ignore=["db", "trace"])(wrapped)
+    assert (function("r1", "ann"), function("r2", "ann"), function.cache_stats().hits) == ("ann", "ann", 1)
+
+
+def test_open_circuit_breaker_below_does_not_hide_the_old_result(client: redis.Redis) -> None:
+    create = cached(client, ttl=100, stale_if_error=100, name="f", ignore="db")
+    working = create(unread_passing(invoices))
+    client.expire(working("r1", "u") and working.key("r1", "u"), 100)
+    assert create(in_library("unread(1 / 0)(*args)")(invoices))("r2", "u") == ("u", 1)
+
+
+def test_value_of_an_earlier_release_is_not_used_by_a_call_that_may_be_moved(client: redis.Redis, released: Any) -> None:
+    released.cached(client, ttl=60, name="f", ignore="db")(in_context(history))("ann")
+    assert cached(client, ttl=60, name="f", ignore="db")(in_context(history))("bob") == ("bob", 1)
+
+
+def test_invalidation_with_missing_arguments_is_refused_once_calls_are_known_to_be_passed_on(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, ignore="db")(unread_passing(invoices))
+    function("r1", "u")
+    with pytest.raises(TypeError, match="missing a required argument: 'user'"):
+        function.invalidate("u")
+
+
+def test_watched_function_can_be_pickled_by_value() -> None:
+    with watching(invoices, lambda args, kwargs, is_own: pytest.fail("the copy reports its calls")):
+        constants = copy.deepcopy(invoices.__code__.co_consts)  # as cloudpickle treats them
+        assert FunctionType(invoices.__code__.replace(co_consts=constants), {})("db", "u", 2) == ("u", 2)
+
+
+def test_watched_function_looks_and_works_as_before() -> None:
+    held, seen = 7, []
+
+    def plain(a: int, /, b: int = 2, *rest: int, c: int = 3, **more: int) -> Any:
+        return a, b, rest, c, more, held
+
+    async def coroutine(a: int, *, c: int = 3) -> Any:
+        return a, c, held
+
+    def generator(a: int) -> Any:
+        yield a, held
+
+    for function, run in ((plain, unread), (coroutine, asyncio.run), (generator, list)):
+        code, before = function.__code__, (run(function(1)), inspect.signature(function), inspect.getsource(function))
+        with watching(function, lambda args, kwargs, is_own: seen.append((args, kwargs, is_own))):
+            assert (run(function(1)), inspect.signature(function), inspect.getsource(function)) == before
+            assert inspect.iscoroutinefunction(function) is (function is coroutine)
+        assert function.__code__ is code
+    assert seen == [((1, 2), {"c": 3}, True), ((1,), {"c": 3}, True), ((1,), {}, True)]
 
 
 @OPTIONS
@@ -140,7 +355,8 @@ def test_doubtful_argument_without_a_key_bypasses_the_cache(client: redis.Redis,
     function = cached(client, ttl=60, **options)(in_context(invoices))
     assert [function(ann, 1), function(bob, 1)] == [(ann, 1), (bob, 1)]
     function.invalidate(ann, 1)
-    batch = cached_batch(client, ttl=60, name="f", ids="user", **options)(unread_passing(lambda db, user, page=1: {user[0]: db}))
+    wrapped = in_library("unread(f)('db', *args)")(lambda db, user, page=1: {page[0]: user})
+    batch = cached_batch(client, ttl=60, name="f", ids="user", **options)(wrapped)
     assert [batch(ann, [7]), batch(bob, [7])] == [{7: ann}, {7: bob}]
 
     @cached(client, ttl=60, **options)
@@ -149,14 +365,6 @@ def test_doubtful_argument_without_a_key_bypasses_the_cache(client: redis.Redis,
         return await Pool().run(later, *args)
 
     assert (asyncio.run(waiting(ann, 1)), client.dbsize()) == (ann, 0)
-
-
-@pytest.mark.parametrize(("package", "is_trusted"), [("library", True), ("tests", False)])
-def test_only_another_installed_package_is_trusted(package: str, is_trusted: bool) -> None:
-    scope: dict[str, Any] = {"__name__": f"{package}.retry", "__file__": f"/venv/site-packages/{package}/retry.py"}
-    exec("make = lambda f: lambda *args: get_retry()(f, *args)", scope)
-    key = cached(ttl=1, ignore="db")(wrapping(scope["make"])(invoices)).key
-    assert (key("r1", "u") == key("r2", "u")) is is_trusted
 
 
 def first(*values: Any) -> Any:

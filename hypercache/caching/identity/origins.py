@@ -25,6 +25,7 @@ from typing import Any, Final
 from ..forking import ProcessState
 from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT
 from ._sources import program_digest
+from .entries import code_of
 from .signatures import closure_of, layers
 from .values import SIMPLE, attributes, canonical, find, has_plain_state, import_name, is_proxy, is_standard, stable_text
 
@@ -32,7 +33,7 @@ _TAG_PREFIX: Final = b"hypercache:origin:"
 _TRAILER_START: Final = b"\r\t\r\r\t\n\t\r"
 _TRAILER_DIGITS: Final = b" \t\n\r"
 _MARK_BYTES: Final = 8
-_TRAILER_BYTES: Final = len(_TRAILER_START) + 4 * _MARK_BYTES
+TRAILER_BYTES: Final = len(_TRAILER_START) + 4 * _MARK_BYTES
 _COMMON_PACKAGES: Final = ("app", "src")
 """Packages that many unrelated applications have."""
 
@@ -70,7 +71,7 @@ class _Outline:
         kind = type(value)
         if kind is FunctionType:
             variables = {name: each for name, each in closure_of(value).items() if name != "__class__"}
-            parts = [import_name(value.__module__), _source(value.__code__), *variables.values()]
+            parts = [import_name(value.__module__), _source(code_of(value)), *variables.values()]
             if depth or hasattr(value, "__wrapped__"):  # those of the cached function are in the keys
                 parts += [value.__defaults__, value.__kwdefaults__]
         elif kind is MethodType:
@@ -212,7 +213,7 @@ class Origin:
             # The own mark comes last, where release 0.5.0 looks for it.
             marks = [_mark(self._copy_text + rest), mark] if self._copy_text is not None and mark == derived else [mark]
             self.tags = [_TAG_PREFIX + each.hex().encode() for each in marks]
-            self.mark, self.tag, self.trailer = mark, self.tags[-1], b"".join(map(_trailer, marks))
+            self.mark, self.tag, self.trailer = mark, self.tags[-1], b"".join(map(trailer_of, marks))
             self._pending = None
 
     @property
@@ -222,9 +223,9 @@ class Origin:
 
     def owns(self, data: bytes) -> bool:
         """Return whether the function may use a value whose mark is a trailer. Those of earlier releases have none."""
-        if data[-_TRAILER_BYTES : -4 * _MARK_BYTES] == _TRAILER_START:
-            is_copy = not self._peers.is_shared and data.endswith(self.trailer[:_TRAILER_BYTES], 0, -_TRAILER_BYTES)
-            return is_copy or data.endswith(self.trailer[-_TRAILER_BYTES:])
+        if data[-TRAILER_BYTES : -4 * _MARK_BYTES] == _TRAILER_START:
+            is_copy = not self._peers.is_shared and data.endswith(self.trailer[:TRAILER_BYTES], 0, -TRAILER_BYTES)
+            return is_copy or data.endswith(self.trailer[-TRAILER_BYTES:])
         return not (self._peers.is_shared and self._peers.has_ordinary)
 
     def owns_tagged(self, tags: list[bytes]) -> bool:
@@ -238,8 +239,19 @@ def _mark(text: str) -> bytes:
     return blake2b(text.encode(errors="backslashreplace"), digest_size=_MARK_BYTES).digest()
 
 
-def _trailer(mark: bytes) -> bytes:
-    return _TRAILER_START + bytes(_TRAILER_DIGITS[byte >> shift & 3] for byte in mark for shift in (0, 2, 4, 6))
+def trailer_of(mark: bytes, start: bytes = _TRAILER_START) -> bytes:
+    """Return a mark as white space. ``start`` shows the kind of the mark."""
+    return start + bytes(_TRAILER_DIGITS[byte >> shift & 3] for byte in mark for shift in (0, 2, 4, 6))
+
+
+def mark_in(data: bytes, start: bytes) -> list[bytes]:
+    """Return the mark of this kind in some trailers, or nothing."""
+    # A value may itself end with white space, so the trailers are counted from the end.
+    for end in range(len(data), TRAILER_BYTES - 1, -TRAILER_BYTES):
+        digits = [_TRAILER_DIGITS.find(each) for each in data[end - 4 * _MARK_BYTES : end]]
+        if data.startswith(start, end - TRAILER_BYTES) and -1 not in digits:
+            return [sum(digit << 2 * index for index, digit in enumerate(digits)).to_bytes(_MARK_BYTES, "little")]
+    return []
 
 
 def allows_trailer(serializer: object) -> bool:

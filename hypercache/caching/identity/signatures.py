@@ -1,35 +1,29 @@
 """Finds the parameters that a callable really takes.
 
-`functools.wraps` makes a wrapper report the signature of the function within. That signature is believed if the wrapper's code
-shows that it passes its arguments on. Only a library is also believed where its code cannot be read. An application that passes
-``supplied=`` to `cached` does not depend on this.
+`functools.wraps` makes a wrapper report the signature of the function within, even if it changes the arguments. Only a wrapper's
+own calls of that function are read, and those of a helper that it names. What other code does is observed instead: see `checks`.
 """
 
 from __future__ import annotations
 
 import dis
+import functools
 import inspect
 import sys
-import sysconfig
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
 from enum import IntEnum
 from functools import partial
 from inspect import Parameter, Signature
-from pathlib import PurePath
-from types import CodeType, FunctionType, MemberDescriptorType, MethodType
+from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from ..limits import WRAPPER_DEPTH_MAX_COUNT
+from .entries import code_of
 
 POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _CALLS: Final = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
 _SKIPPED: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "PRECALL", "KW_NAMES", "RESUME", "LIST_TO_TUPLE", "CALL_INTRINSIC_1")
 _BINDING: Final = (("ATTRIBUTE", "bind"), ("ATTRIBUTE", "bind_partial"))
-_INSTALLED: Final = frozenset(("site-packages", "dist-packages"))
-_DEFINING: Final = ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE")
-_NAMES: Final = ("__name__", "__qualname__", "__module__")
 _READING: Final = ("get", "items", "keys", "values", "copy")
 _MODIFYING: Final = frozenset(
     "add append clear discard extend insert pop popitem remove reverse setdefault sort update".split()  # noqa: SIM905
@@ -40,11 +34,19 @@ class Change(IntEnum):
     """What wrappers do to the arguments of a function."""
 
     NONE = 0
-    INDIRECT = 1  # they may apply other defaults, as the function that `functools.singledispatch` chooses does
-    KNOWN = 2  # the signature differs, and names all arguments
-    UNKNOWN = 3  # they may move positional arguments
-    KEYWORDS = 4  # they edit only named arguments
-    UNREAD = 5  # they pass the arguments to code that cannot be read, which may insert others
+    KNOWN = 1  # the signature differs, and names all arguments
+    INDIRECT = 2  # they may apply other defaults, as the function that `functools.singledispatch` chooses does
+    KEYWORDS = 3  # they edit only named arguments
+    UNKNOWN = 4  # they may move positional arguments
+
+
+class Accepted(NamedTuple):
+    """How a callable takes its arguments."""
+
+    signature: Signature  # which its callers use
+    source: Any  # the callable within it that defines these parameters
+    change: Change = Change.NONE  # from the signature that it reports
+    is_assumed: bool = False  # whether other code gets the arguments on their way to ``source``, and is assumed to pass them on
 
 
 class _Node(NamedTuple):
@@ -56,9 +58,6 @@ class _Node(NamedTuple):
 
 
 _NULL: Final = _Node("PUSH_NULL")
-_BY_EFFECT: Final = [Change.NONE, Change.KNOWN, Change.INDIRECT, Change.KEYWORDS, Change.UNREAD, Change.UNKNOWN]
-_UNREAD: Final = -1
-"""Stands for the number of arguments that unreadable code inserts."""
 
 
 def signature_of(function: Callable[..., object], *, follow_wrapped: bool = True) -> Signature:
@@ -79,30 +78,33 @@ def layers(function: Any) -> list[Any]:
     return [function] if inner is None else [function, *layers(inner)]
 
 
-def accepted_by(function: Any, ignored: Collection[str]) -> tuple[Signature, Change]:
-    """Return the signature that a callable's callers use, and how it differs from the one that the callable reports."""
+def accepted_by(function: Any, ignored: Collection[str]) -> Accepted:
+    """Return how a callable takes its arguments."""
     inner = next(iter(layers(function)[1:]), None)
     if inner is None:
-        return signature_of(function), Change.NONE
+        return Accepted(signature_of(function), function)
     if type(function) is MethodType or isinstance(function, partial):
-        signature, change = accepted_by(inner, ignored)
+        within = accepted_by(inner, ignored)
         stand_in: Any = lambda: None  # noqa: E731 - only its signature is used
-        stand_in.__signature__ = signature
+        stand_in.__signature__ = within.signature
         if type(function) is MethodType:
-            return signature_of(MethodType(stand_in, function.__self__)), change
-        change = max(change, Change.KNOWN, key=_BY_EFFECT.index) if hasattr(function, "__wrapped__") else change
-        return signature_of(partial(stand_in, *function.args, **function.keywords)), change
+            return within._replace(signature=signature_of(MethodType(stand_in, function.__self__)))
+        change = max(within.change, Change.KNOWN) if hasattr(function, "__wrapped__") else within.change
+        return within._replace(signature=signature_of(partial(stand_in, *function.args, **function.keywords)), change=change)
     if getattr(function, "__signature__", None) not in (None, getattr(inner, "__signature__", None)):
-        return signature_of(function), Change.NONE
-    signature, change = accepted_by(inner, ignored)
+        return Accepted(signature_of(function), function)
+    within = accepted_by(inner, ignored)
     if hasattr(type(function), "cache_info") or hasattr(type(function), "cache_stats"):  # `lru_cache` and `cached`
-        return signature, change
-    signature, own_change = _through(function, inner, signature, ignored)
-    lesser, greater = sorted((change, own_change), key=_BY_EFFECT.index)
-    return signature, Change.UNKNOWN if greater is Change.UNREAD and lesser not in (Change.NONE, greater) else greater
+        return within
+    if type(function) is FunctionType and function.__globals__ is vars(functools):  # `singledispatch`
+        return within._replace(change=max(within.change, Change.INDIRECT))
+    own = _through(function, inner, within.signature, ignored)
+    if own.source is inner:
+        own = own._replace(source=within.source, is_assumed=own.is_assumed or within.is_assumed)
+    return own._replace(change=max(own.change, within.change))
 
 
-def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collection[str]) -> tuple[Signature, Change]:
+def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collection[str]) -> Accepted:
     """Like `accepted_by`, for one wrapper of ``inner``, whose callers use ``signature``."""
     parameters = list(signature.parameters.values())
     if wrapper.__class__ is not type(wrapper) and (hook := getattr(wrapper, "_self_wrapper", None)) is not None:
@@ -113,37 +115,30 @@ def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collect
         call = wrapper if type(wrapper) is FunctionType else MethodType(type(wrapper).__call__, wrapper)
         own = signature_of(call, follow_wrapped=False)
         code = _Code(call, inner, [])
-        if not any(each.kind in VARIADIC for each in own.parameters.values()):
-            if len(own.parameters) == len(parameters) and all(map(_is_equivalent, own.parameters.values(), parameters)):
-                return signature, Change.NONE
-            # The wrapper's own parameters tell all, unless it has another name for an ignored one.
-            renamed = {each.name for each in parameters[: len(own.parameters)]} - own.parameters.keys()
-            if renamed.isdisjoint(ignored) or code.insertions() != {0} or code.leading != list(own.parameters):
-                return own, Change.KNOWN
-    if not code.nodes:  # written in C
-        return own, Change.UNREAD
-    counts, change = code.insertions(), Change.NONE
-    if not counts:
-        counts, change = code.delegations(), Change.INDIRECT
-    if is_unread := _UNREAD in counts:
-        counts = counts - {_UNREAD} | {0}
-    start, count = len(code.leading), counts.pop() if len(counts) == 1 else None
+    is_variadic = any(each.kind in VARIADIC for each in own.parameters.values())
+    counts, is_assumed = code.insertions()
+    if not is_variadic:
+        if len(own.parameters) == len(parameters) and all(map(_is_equivalent, own.parameters.values(), parameters)):
+            return Accepted(signature, wrapper)
+        # The wrapper's own parameters tell all, unless it has another name for an ignored one.
+        renamed = {each.name for each in parameters[: len(own.parameters)]} - own.parameters.keys()
+        if renamed.isdisjoint(ignored) or is_assumed or counts != {0} or code.leading != list(own.parameters):
+            return Accepted(own, wrapper, Change.KNOWN)
+    if not code.nodes or any(each[:2] in _BINDING for each in code.nodes):  # written in C, or it uses `Signature.bind`
+        return Accepted(signature, inner, is_assumed=True)
+    start, count = len(code.leading), next(iter(counts), 0) if len(counts) < 2 else None
     if count is None or (count and sum(each.kind in POSITIONAL for each in parameters) < start + count):
-        return own, Change.UNKNOWN
+        return Accepted(own, wrapper, Change.UNKNOWN)
     signature = signature.replace(parameters=parameters[:start] + parameters[start + count :])
     names = list(signature.parameters)
     optional = {name for name, each in signature.parameters.items() if each.default is not each.empty and name not in ignored}
-    is_edited = code.edits(optional) or not any(each.kind in VARIADIC for each in own.parameters.values())
+    is_edited = code.edits(optional) or not is_variadic
     for position, each in enumerate(own.parameters.values()):
         if each.kind in POSITIONAL and each.name in names and names.index(each.name) != position:
-            return own, Change.UNKNOWN
+            return Accepted(own, wrapper, Change.UNKNOWN)
         if each.default is not each.empty and (each.kind in POSITIONAL or each.name in names):
             is_edited |= not _is_equivalent(each, signature.parameters.get(each.name))
-    if is_unread:
-        return own, Change.UNREAD
-    if is_edited:
-        return signature, Change.INDIRECT if code.binds() else Change.KEYWORDS
-    return signature, Change.KNOWN if count else change
+    return Accepted(signature, inner, Change.KEYWORDS if is_edited else Change.KNOWN if count else Change.NONE, is_assumed)
 
 
 class _Code:
@@ -158,13 +153,11 @@ class _Code:
         if type(function) is MethodType:
             function, values = function.__func__, [function.__self__, *values]
         self._inner = inner
-        self.nodes = list(_nodes(function.__code__)) if type(function) is FunctionType else []
-        self._is_library = bool(self.nodes) and _is_library(function, inner)
+        self.nodes = list(_nodes(code_of(function))) if type(function) is FunctionType else []
         if self.nodes:
             own = inspect.getargs(function.__code__)
             has_tuple = any(each is self.ARGS for each in values)
             self.leading = [] if has_tuple else own.args[len(values) : function.__code__.co_argcount]
-            self._surplus = max(len(values) - function.__code__.co_argcount, 0)  # the values that end up in ``*args``
             self._takes_args = has_tuple or own.varargs is not None
             self._variables = {**function.__globals__, **closure_of(function), **dict.fromkeys(function.__code__.co_varnames)}
             self._variables |= {
@@ -173,82 +166,27 @@ class _Code:
                 **dict(zip(own.args, values, strict=False)),
             }
 
-    def insertions(self, depth: int = 0) -> set[int | None]:
-        """Return how many arguments each call of ``inner`` inserts. None stands for any other change of their positions."""
+    def insertions(self, *, reads_helpers: bool = True) -> tuple[set[int | None], bool]:
+        """Return how many arguments each call of ``inner`` inserts, and whether other code may call it too.
+
+        None stands for any other change of their positions.
+        """
         counts: set[int | None] = set()
-        unused = [each for node in self.nodes if node.operation == "POP_TOP" for call in node.operands for each in call.operands]
-        for callee, arguments, _ in self._calls():
-            if self._value(callee) is self._inner:
-                counts.add(0 if not arguments and self.binds() else self._inserted(arguments))
-            elif callee[:2] in _BINDING and _unpacks(arguments):
-                counts |= set() if self._inserted(arguments) == 0 else {None}
+        is_handed_on = False
+        for target, arguments, _ in self._calls():
+            callee, values = self._value(target), list(map(self._value, arguments))
+            if callee is self._inner:
+                counts.add(self._inserted(arguments))
+            elif callee is partial and _unpacks(arguments) and values[0] is self._inner:
+                counts.add(self._inserted(arguments[1:]))
+            elif type(callee) is partial and callee.func is self._inner and callee.args:
+                counts.add(None)
             else:
-                found = self._handed_on(callee, arguments, depth)
-                # A call whose result is not used, such as a logger's, does not produce the wrapper's result.
-                counts |= found - {0, _UNREAD} if any(each is callee for each in unused) else found
-        return counts
-
-    def binds(self) -> bool:
-        """Return whether the code assigns its arguments to the parameters of ``inner`` with `Signature.bind`."""
-        used = [self._value(callee.operands[0]) for callee, given, _ in self._calls() if callee[:2] in _BINDING and _unpacks(given)]
-        names = [list(each.parameters) for each in used if type(each) is Signature]
-        return bool(used) and all(each == list(signature_of(self._inner).parameters) for each in names)
-
-    def _handed_on(self, target: _Node, arguments: list[_Node], depth: int) -> set[int | None]:
-        """Like `insertions`, for a call such as ``retry(inner, *args)``."""
-        callee, values = self._value(target), list(map(self._value, arguments))
-        if target.operation == "ATTRIBUTE" and target.operands[0].operation == "CONSTANT":  # such as ``"{}".format``
-            return set()
-        start = next((index + 1 for index, each in enumerate(values) if each is self._inner), 0)
-        if _unpacks(arguments):
-            count, values = self._inserted(arguments[start:]), values[: -1 - len(self.leading)]
-        elif any(each is self.ARGS for each in values):
-            count = None if self._assigns_args() else 0
-        else:
-            return {None} if callee is partial and 0 < start < len(arguments) else set()
-        helper = _Code(callee if depth < WRAPPER_DEPTH_MAX_COUNT else None, self._inner, values)
-        if helper.nodes and (counts := helper.insertions(depth + 1)):
-            return counts if counts <= {0, _UNREAD} and count is not None and not helper._surplus else {None}
-        if not start:
-            is_variable = callee is None and target.operation == "LOAD" and target.argument in self._variables
-            is_opaque = _unpacks(arguments) and (is_variable or isinstance(callee, property | partial))
-            may_reach = is_opaque or any(map(self._may_hold_inner, (target, *arguments)))
-            return {_UNREAD} if may_reach and not self._is_library else set()
-        if callee is partial and start == 1:
-            return {count}
-        if count != 0:
-            return {None}
-        if start == 2 and target[:2] == ("ATTRIBUTE", "run_in_executor") and arguments[0][:2] == ("CONSTANT", None):
-            return {0}  # the default executor of asyncio, whose loop is found only during the call
-        # In ``submit(helper, inner, *args)``, it is the helper that calls ``inner``.
-        has_helper = (_unpacks(arguments) or not self._is_library) and any(
-            callable(value) or (value is None and node.operation != "CONSTANT" and not self._is_library)
-            for node, value in zip(arguments[: start - 1], values, strict=False)
-        )
-        if not helper.nodes:
-            return {0 if self._is_library and not has_helper and not isinstance(callee, partial) else _UNREAD}
-        if has_helper or helper._surplus:
-            return {_UNREAD}
-        return {0} if helper._is_library else {_UNREAD} if _unpacks(arguments) else set()
-
-    def _may_hold_inner(self, node: _Node) -> bool:
-        """Return whether an expression may lead to ``inner``, as ``pool.bind(inner)``, ``super()`` and a lambda do."""
-        if self._value(node) is self._inner or node.operation in (*_DEFINING, "LOAD_SUPER_ATTR") or node[:2] == ("LOAD", "super"):
-            return True
-        if node.operation == "LOAD":
-            return any(each[:2] == ("STORE", node.argument) and each.operands[0].operation in _DEFINING for each in self.nodes)
-        is_result = node.operation in _CALLS and any(self._value(each) is self._inner for each in node.operands[:1])
-        is_name = node.operation == "ATTRIBUTE" and node.argument in _NAMES
-        return not (is_result or is_name) and any(map(self._may_hold_inner, node.operands))
-
-    def delegations(self) -> set[int | None]:
-        """Like `insertions`, for code that is not seen to call ``inner``, so that any call with ``*args`` may reach it."""
-        unchanged = 0 if self._is_library else _UNREAD
-        return {
-            unchanged if self._inserted(arguments) == 0 and not isinstance(self._value(callee), partial) else None
-            for callee, arguments, _ in self._calls()
-            if _unpacks(arguments)
-        }
+                is_handed_on |= _unpacks(arguments) or any(each is self.ARGS for each in values)
+                if reads_helpers and type(callee) is FunctionType and len(values) == 2 and values[0] is self._inner:
+                    found, _ = _Code(callee, self._inner, values[:1]).insertions(reads_helpers=False)  # ``helper(inner, *args)``
+                    counts |= {None} if found - {0} else set()
+        return counts, is_handed_on or not counts
 
     def edits(self, names: Collection[str]) -> bool:
         """Return whether the code may set or remove one of these named arguments."""
@@ -265,7 +203,7 @@ class _Code:
             if self._value(target) is self.KWARGS and (name.operation != "CONSTANT" or name.argument in names):
                 return True
         # An explicit keyword is harmless, because a caller cannot pass it as well.
-        passing = (call for call in self._calls() if _unpacks(call[1]) or self._value(call[0]) is self._inner)
+        passing = (call for call in self._calls() if any(self._value(each) is self._inner for each in (call[0], *call[1])))
         merged = (each for _, _, keywords in passing for each in _merged(keywords))
         return any(self._value(each) is not self.KWARGS and not each.operation.startswith("BUILD_") for each in merged)
 
@@ -279,28 +217,13 @@ class _Code:
         return len(inserted) if is_in_order and not _unpacks(inserted) else None
 
     def _assigns_args(self) -> bool:
-        stores = (each for each in self.nodes if each.operation == "STORE" and self._variables.get(each.argument) is self.ARGS)
-        return any(self._value(each.operands[0]) is not self.ARGS for each in stores)
+        return any(each.operation == "STORE" and self._variables.get(each.argument) is self.ARGS for each in self.nodes)
 
     def _value(self, node: _Node) -> Any:
-        """Return the object that an expression refers to, or None if that takes running any code."""
-        if node.operation == "CALL" and [each[:2] for each in node.operands] == [("ATTRIBUTE", "values")]:
-            return self.ARGS if node.operands[0].operands[0][:2] == ("ATTRIBUTE", "arguments") else None
-        if node.operation != "ATTRIBUTE":
-            return self._variables.get(node.argument) if node.operation == "LOAD" else None
-        if (owner := self._value(node.operands[0])) is None:  # it may be the result of `Signature.bind`
-            parts = {"args": self.ARGS, "kwargs": self.KWARGS, "arguments": self.KWARGS}
-            return parts[node.argument] if node.argument in parts and any(each[:2] in _BINDING for each in self.nodes) else None
-        value = inspect.getattr_static(owner, node.argument, None)
-        if type(value) is MemberDescriptorType and not issubclass(type(owner), type):  # a slot
-            with suppress(AttributeError):
-                return value.__get__(owner)
-        if type(value) is staticmethod:
-            return value.__func__
-        if type(value) is classmethod:
-            return MethodType(value.__func__, owner if issubclass(type(owner), type) else type(owner))
-        is_method = type(value) is FunctionType and value is inspect.getattr_static(type(owner), node.argument, None)
-        return MethodType(value, owner) if is_method else value
+        """Return the object that a variable or its attribute refers to, or None if that takes running any code."""
+        if node.operation == "ATTRIBUTE":
+            return inspect.getattr_static(self._value(node.operands[0]), node.argument, None)
+        return self._variables.get(node.argument) if node.operation == "LOAD" else None
 
     def _calls(self) -> Iterator[tuple[_Node, list[_Node], _Node]]:
         """Yield the callee, the positional arguments and the ``**`` argument of each call."""
@@ -309,13 +232,6 @@ class _Code:
                 yield node.operands[0], _items(node.operands[1]), (*node.operands, _NULL)[2]
             elif node.operation in _CALLS and node.operands:
                 yield node.operands[0], list(node.operands[1:]), _NULL
-
-
-def _is_library(function: FunctionType, inner: object) -> bool:
-    """Return whether a function is installed or part of Python. The package of ``inner`` is the application, even if installed."""
-    path, module = PurePath(function.__globals__.get("__file__") or ""), function.__globals__.get("__name__")
-    is_installed = not _INSTALLED.isdisjoint(path.parts) or path.is_relative_to(sysconfig.get_path("stdlib"))
-    return is_installed and str(module).partition(".")[0] != str(getattr(inner, "__module__", None)).partition(".")[0]
 
 
 def _items(node: _Node) -> list[_Node]:
@@ -351,7 +267,7 @@ def modifies(function: Any, parameters: Collection[str]) -> bool:
     inner = layers(function)[-1]
     targets = [
         node.operands[-2 if node.operation.endswith("SUBSCR") else -1]
-        for node in (_nodes(inner.__code__) if type(inner) is FunctionType else ())
+        for node in (_nodes(code_of(inner)) if type(inner) is FunctionType else ())
         if node.operation in ("STORE_ATTR", "DELETE_ATTR", "STORE_SUBSCR", "DELETE_SUBSCR")
         or (node.operation == "ATTRIBUTE" and node.argument in _MODIFYING)
     ]

@@ -41,6 +41,7 @@ from weakref import WeakKeyDictionary
 
 from ..limits import STATE_OBJECTS_MAX_COUNT
 from ..statistics import log
+from .entries import code_of
 from .signatures import closure_of
 
 SIMPLE: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -164,7 +165,7 @@ def _parts(value: Any) -> object:
     """Return what a function or a plain object consists of, or None for any other value."""
     kind = type(value)
     if kind is FunctionType:
-        code = value.__code__
+        code = code_of(value)
         constants = [
             marshal.dumps(each.replace(co_filename=""), 2) if type(each) is type(code) else each for each in code.co_consts
         ]
