@@ -71,6 +71,8 @@ ORIGINS_MAX_COUNT: Final = 100
 """The closures per name whose objects are remembered. A further closure over such objects shares its values with no other."""
 PROGRAM_FILES_MAX_COUNT: Final = 2000
 """The source files that are read to recognize the copies of a program. A larger program is identified by its path alone."""
+SETTINGS_MAX_COUNT: Final = 10_000
+"""The variables that are followed from a function to find its settings. One that uses more shares no values with other copies."""
 STATE_OBJECTS_MAX_COUNT: Final = 50_000
 """The functions, plain objects and cyclic references that are followed within an argument. Beyond it, the call raises TypeError."""
 CALL_SHAPES_MAX_COUNT: Final = 64

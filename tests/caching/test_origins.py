@@ -111,6 +111,60 @@ def test_copies_of_a_program_share_values(node: NodeProcess, tmp_path: Path, fol
     assert deploy("other", "billing") == ["billing", "billing", "2"]
 
 
+SETTINGS = """
+import json, logging, os, sys, redis
+from pathlib import Path
+from hypercache.caching import cached
+from app import config
+BASE_DIR, ROLE = Path(__file__).parent, Path.cwd().name
+OWNER, LATE = config.VALUES["owner"], None
+client, log, runs = redis.Redis(port=int(sys.argv[1])), logging.getLogger("app"), []
+
+@cached(client, ttl=600)
+def load():
+    runs.append(client.ping())
+    log.debug("loading")
+    return {expression}
+
+def helper():
+    return OWNER
+
+class Shop:
+    def __init__(self):
+        self.values = [config.VALUES]
+
+    def owner(self):
+        return self.values[0]["owner"]
+
+LATE = OWNER
+runs += [0] * len(ROLE)
+print(load(), len(runs) - len(ROLE))
+"""
+
+
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize(
+    ("expression", "copy_runs"),
+    [
+        *((each, "0") for each in ("OWNER", "LATE", "config.VALUES['owner']", "helper()", "Shop().owner()", "os.environ['OWNER']")),
+        ("json.loads((BASE_DIR / 'owner.json').read_text())['owner']", "1"),
+    ],
+)
+def test_copies_share_values_only_if_the_function_uses_equal_settings(
+    node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expression: str, copy_runs: str
+) -> None:
+    def deploy(directory: str, owner: str) -> list[str]:
+        (root := tmp_path / directory / "app").mkdir(parents=True)
+        (root / "main.py").write_text(SETTINGS.format(expression=expression))
+        (root / "config.py").write_text("import json\nwith open('app/owner.json') as file: VALUES = json.load(file)")
+        (root / "owner.json").write_text(json.dumps({"owner": owner}))
+        monkeypatch.setenv("OWNER", owner)
+        return python(tmp_path / directory, "-c", "import app.main", node.resp_port)
+
+    assert [deploy("web", "shop"), deploy("worker", "shop")] == [["shop", "1"], ["shop", copy_runs]]
+    assert deploy("other", "billing") == ["billing", "1"]
+
+
 @pytest.mark.parametrize(
     ("source", "changed"),
     [

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
 from operator import neg
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -86,6 +89,41 @@ def check_supplying_decorator() -> None:
     assert [orders("ann"), orders("bob"), orders(user="bob"), orders.cache_stats().hits] == ["ann", "bob", "bob", 1]
 
 
+def check_unseen_supplying_decorator() -> None:
+    @cached(client, ttl=60, ignore="db")
+    @sync_to_async
+    @wrapt.decorator(lambda wrapped, instance, args, kwargs: tenacity.Retrying()(wrapped, "db", *args, **kwargs))
+    def invoices(db: Any, user: Any = None) -> Any:
+        return user
+
+    assert [*(call(invoices, each) for each in ("ann", "bob", "ann")), invoices.cache_stats().hits] == ["ann", "bob", "ann", 1]
+
+
+def check_django_settings() -> None:
+    program = """
+import os, sys, django, redis
+from django.conf import settings
+from hypercache.caching import cached
+os.environ["DJANGO_SETTINGS_MODULE"], runs = "local_settings", []
+django.setup()
+
+@cached(redis.Redis.from_url(sys.argv[1]), ttl=60)
+def owner():
+    runs.append(1)
+    return settings.OWNER
+
+print(owner(), len(runs), end="")
+"""
+
+    def deploy(owner: str) -> str:
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "main.py").write_text(program)
+            Path(directory, "local_settings.py").write_text(f"BASE_DIR, OWNER = __file__, {owner!r}")
+            return subprocess.check_output([sys.executable, Path(directory, "main.py"), sys.argv[1]], text=True)
+
+    assert list(map(deploy, ("shop", "shop", "billing"))) == ["shop 1", "shop 0", "billing 1"]
+
+
 def check_arguments() -> None:
     settings.configure()
     django.setup()
@@ -118,4 +156,6 @@ if __name__ == "__main__":
         check_passing_decorator(library, {"ignore": "request_id"})
         check_passing_decorator(library, {"key": lambda request_id, user, page: (user, page)})
     check_supplying_decorator()
+    check_unseen_supplying_decorator()
+    check_django_settings()
     check_arguments()

@@ -18,19 +18,23 @@ _IMPORT: Final = re.compile(rb"(?:\bfrom\b[ \t]*(\.*)([\w.]*)[ \t]*)?\bimport\b[
 def program_digest(path: str, package: str) -> str | None:
     """Return a hash of a module of ``package``, and of all modules of the same directory tree that it imports.
 
-    Return None if the source cannot be read, or if the module uses ``__file__``, so that its results may depend on its directory.
+    Return None if the source cannot be read.
     """
     try:
-        file = Path(path).absolute() if package else Path(path).resolve()  # a script imports from its target's directory
-        return _digest(file, file.parents[len(package.split(".")) if package else 0], file.stat().st_mtime_ns)
+        file, root = locate(path, package)
+        return _digest(file, root, file.stat().st_mtime_ns)
     except (OSError, IndexError):
         return None
 
 
+def locate(path: str, package: str) -> tuple[Path, Path]:
+    """Return the file of a module of ``package``, and the directory of its program."""
+    file = Path(path).absolute() if package else Path(path).resolve()  # a script imports from its target's directory
+    return file, file.parents[len(package.split(".")) if package else 0]
+
+
 @lru_cache(PROGRAM_FILES_MAX_COUNT)
 def _digest(file: Path, root: Path, version: int) -> str | None:
-    if b"__file__" in file.read_bytes():
-        return None
     pending = [file]
     digests: dict[Path, str] = {}
     while pending:

@@ -2,7 +2,7 @@
 
 Such keys are released, and an invalidation must find them from any process. So they stay, and a value gets a *mark*: a hash of the
 function's *origin*. A function treats a value with another mark as a miss. If the origin includes a path, the value also gets a
-*copy mark*, in which the program's source replaces the path, so that copies of one program share their values.
+*copy mark*, in which the program's source and the function's settings replace the path, so that copies of a program share values.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespac
 from typing import Any, Final
 
 from ..forking import ProcessState
-from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT
-from ._sources import program_digest
+from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT, PROGRAM_FILES_MAX_COUNT
+from ._settings import Settings
+from ._sources import locate, program_digest
 from .entries import code_of
 from .signatures import closure_of, layers
 from .values import SIMPLE, attributes, canonical, find, has_plain_state, import_name, is_proxy, is_standard, stable_text
@@ -157,6 +158,7 @@ class _Names(ProcessState):
 
     def __init__(self) -> None:
         self.known: dict[str, _Name] = {}
+        self.settings: dict[object, Settings] = {}
         super().__init__()
 
     def _reset(self) -> None:
@@ -175,7 +177,7 @@ class Origin:
         outline: has produced that description.
         is_ordinary: whether no other process is expected to have another function of this name.
         late: returns the rest of the description at the first call, because it depends on what is assigned later.
-        copy_text: like ``text``, but the same in each directory that has a copy of the program.
+        copy_text: returns at the first call a text like ``text`` that is the same in each copy of the program, if there is one.
     """
 
     def __init__(
@@ -186,7 +188,7 @@ class Origin:
         *,
         is_ordinary: bool,
         late: Callable[[], str] | None = None,
-        copy_text: str | None = None,
+        copy_text: Callable[[], str | None] | None = None,
     ) -> None:
         self.mark = b""
         self._copy_text = copy_text
@@ -194,27 +196,38 @@ class Origin:
         self._is_ordinary = is_ordinary
         self._pending: tuple[str, _Outline, Callable[[], str] | None] | None = text, outline, late
         if late is None:
-            self.settle()
+            self._derive_own_mark()
 
     def settle(self) -> None:
-        """Derive the mark, unless that has been done."""
+        """Derive the marks, unless that has been done."""
+        with _names.lock:
+            self._derive_own_mark()
+            if self._copy_text is not None:
+                copy_text, self._copy_text = self._copy_text, None
+                if (text := copy_text()) is not None:
+                    self._use([_mark(text + self._rest), self.mark])  # the own mark comes last, where release 0.5.0 looks for it
+
+    def _derive_own_mark(self) -> None:
         with _names.lock:
             if self._pending is None:
                 return
             text, outline, late = self._pending
-            rest = "" if late is None else late()
-            mark = derived = _mark(text + rest)
+            self._rest = "" if late is None else late()
+            mark = derived = _mark(text + self._rest)
             self._peers = peers = _Name(mark)
             if self._name is not None:
                 self._peers = peers = _names.known.setdefault(self._name, peers)
                 mark = peers.distinct(mark, outline.opaque)
             peers.is_shared |= mark != peers.first
             peers.has_ordinary |= self._is_ordinary
-            # The own mark comes last, where release 0.5.0 looks for it.
-            marks = [_mark(self._copy_text + rest), mark] if self._copy_text is not None and mark == derived else [mark]
-            self.tags = [_TAG_PREFIX + each.hex().encode() for each in marks]
-            self.mark, self.tag, self.trailer = mark, self.tags[-1], b"".join(map(trailer_of, marks))
+            if mark != derived:
+                self._copy_text = None
+            self._use([mark])
             self._pending = None
+
+    def _use(self, marks: list[bytes]) -> None:
+        self.tags = [_TAG_PREFIX + each.hex().encode() for each in marks]
+        self.mark, self.tag, self.trailer = marks[-1], self.tags[-1], b"".join(map(trailer_of, marks))
 
     @property
     def is_marking(self) -> bool:
@@ -272,8 +285,7 @@ def origin_of(function: Any, name: str, key: object, instances: Collection[objec
     is_local = module in ("__main__", "__mp_main__") or "." not in module or module.partition(".")[0] in _COMMON_PACKAGES
     copy_text = None
     if is_local and path is not None:
-        digest = program_digest(path, inner.__globals__.get("__package__") or "")
-        copy_text = None if digest is None else text + digest
+        copy_text = _copy_text(chain, path, text)
         text += os.path.realpath(path)
     captured = [each for each in inner.__code__.co_freevars if each != "__class__"] if type(inner) is FunctionType else []
     unassigned = [each for each in captured if each not in closure_of(inner)]
@@ -289,6 +301,29 @@ def origin_of(function: Any, name: str, key: object, instances: Collection[objec
         return "".join([*(outline.of(closure_of(inner).get(each)) for each in unassigned), *map(_instance_text, unkeyed)])
 
     return Origin(name, text, outline, is_ordinary=is_ordinary, late=late if unassigned or unkeyed else None, copy_text=copy_text)
+
+
+def _copy_text(chain: list[Any], path: str, text: str) -> Callable[[], str | None] | None:
+    """See `Origin`. The settings are read now, and again at the first call for those that are assigned later."""
+    inner = chain[-1]
+    package = inner.__globals__.get("__package__") or ""
+    if (digest := program_digest(path, package)) is None:
+        return None
+    functions = [each for each in chain if type(each) is FunctionType]
+    # An application may define a closure for each request.
+    identity = (id(inner.__globals__), *map(code_of, functions))
+    with _names.lock:
+        settings = _names.settings.get(identity) or Settings(locate(path, package)[1], lambda value: _Outline(()).of(value))
+        if len(_names.settings) < PROGRAM_FILES_MAX_COUNT:
+            _names.settings[identity] = settings
+
+    def read() -> str | None:
+        owner = find(inner.__module__, inner.__qualname__.rpartition(".")[0])
+        with _names.lock, suppress(Exception):  # an object that cannot be examined costs only misses
+            return None if (found := settings.read([*functions, owner])) is None else text + digest + found
+        return None
+
+    return None if read() is None else read
 
 
 def origin_of_named(function: Any, instances: Mapping[str, object], ignored: Collection[str]) -> Origin | None:
