@@ -246,6 +246,11 @@ def test_equal_arguments_do_not_show_that_their_order_is_kept(client: redis.Redi
     assert [function(1, 1), function(2, 3), function(4, 3)] == [(1, 1), (2, 1), (4, 1)]
 
 
+def test_single_positional_argument_does_not_show_that_the_order_is_kept(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, ignore="db")(CHANGING["reordering"](history))
+    assert [function("r1", user=2), function("r2", 2)] == [(2, 1), ("r2", 1)]
+
+
 def stripping(function: Any) -> Any:
     @wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
