@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from hypercache.remote.messages import Exchanged, Inventory, NodeReport, Standing
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+_UNCERTAIN: Final = "a node of the source is starting or does not respond"
 
 
 class Pairing:
@@ -236,9 +237,10 @@ def require_complete_source(sides: dict[Role, Inventory], where: str = "") -> No
     is_safe = standby is not None and (not standby.hold_reason or (standby.is_certain and not standby.keys))
     if not is_safe and (cause := _doubt(source)):
         ours, theirs = (f"{each.keys:,}" if each and each.is_certain else "an unknown number of" for each in (standby, source))
+        retry = "try again when that node is ready or marked down; " if cause == _UNCERTAIN else ""
         raise RemoteError(
             f"{cause}, so the standby may have the only copy: it has {ours} keys, and the source {theirs} keys; "
-            f"nothing has changed; {KEEP_OR_DELETE} with FORCE{where}"
+            f"nothing has changed; {retry}{KEEP_OR_DELETE} with FORCE{where}"
         )
 
 
@@ -249,7 +251,7 @@ def _doubt(source: Inventory | None) -> str:
     if source.hold_reason:
         return source.hold_reason.partition(";")[0]
     if not source.is_certain:
-        return "a node of the source is starting or does not respond"
+        return _UNCERTAIN
     return "the source is empty" if not source.keys else "the source was flushed" if source.was_flushed else ""
 
 

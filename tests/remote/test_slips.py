@@ -7,7 +7,10 @@ from twisted.internet.defer import fail
 from twisted.internet.error import ConnectionRefusedError as RefusedError
 
 from hypercache.admin.health import blocked_reasons
-from hypercache.remote.messages import Exchanged, Resume
+from hypercache.cluster_state.state import Role
+from hypercache.errors import RemoteError
+from hypercache.remote.messages import Exchanged, Inventory, Resume
+from hypercache.remote.pairing import require_complete_source
 from tests.harness.regions import regions
 from tests.remote.pairs import ask, catch_up, fields, in_store, pair, remote, status, wait_for
 from tests.remote.test_faults import restart
@@ -98,6 +101,15 @@ def test_resume_keeps_a_former_source_if_one_cluster_runs_the_previous_release(m
     assert remote(later, "RESUME", "dr", "FORCE") == b"OK"
     catch_up(sides["new"])
     assert ask(sides["old"], "DBSIZE") == 0
+
+
+@pytest.mark.parametrize("is_certain", [False, True])
+def test_refused_resume_advises_a_retry_only_if_a_node_does_not_respond(is_certain):
+    source = Inventory(Role.SOURCE, 0, "", is_certain=is_certain, was_flushed=False)
+    standby = Inventory(Role.STANDBY, 10, "replaced by force", is_certain=True, was_flushed=False)
+    with pytest.raises(RemoteError, match="may have the only copy") as refusal:
+        require_complete_source({Role.SOURCE: source, Role.STANDBY: standby})
+    assert ("try again" in str(refusal.value)) != is_certain
 
 
 @pytest.mark.medium
