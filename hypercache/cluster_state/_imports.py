@@ -28,7 +28,7 @@ class Applicant(NamedTuple):
     address: tuple[str, int]  # with the port that it listens on
     replication_id: str
     offset: int  # the end of its own stream
-    followed_until: int | None = None  # `Import.followed_until`, if the gateway knows a later one
+    followed_until: int | None = None  # `Import.followed_until` as the gateway knows it, for a record that says -1
 
 
 def record(state: ControlState, command: RecordImport, when_ms: int) -> Effect:
@@ -46,10 +46,11 @@ def _is_same_source(one: Import, other: Import) -> bool:
     return bool(one.source == other.source or has_same_address or one.offsets.keys() & other.offsets.keys())
 
 
-def import_at(state: ControlState, address: tuple[str, int]) -> Import | None:
-    """Return the latest import of the server at an address."""
+def import_of(state: ControlState, address: tuple[str, int], replication_id: str) -> Import | None:
+    """Return the import of the server with a replication id, or else the latest one of the server at an address."""
     host, port = address
-    return next((each for each in reversed(state.imports) if port and each.port == port and each.host in ("", host)), None)
+    by_address = (each for each in reversed(state.imports) if port and each.port == port and each.host in ("", host))
+    return next((each for each in state.imports if replication_id in each.offsets), None) or next(by_address, None)
 
 
 def lacked_data(state: ControlState, server: Applicant, *, flushed_ms: int, now_ms: int) -> str:
@@ -57,21 +58,24 @@ def lacked_data(state: ControlState, server: Applicant, *, flushed_ms: int, now_
 
     ``flushed_ms`` is the Unix time of the last flush of a database.
     """
-    own = next((each for each in state.imports if server.replication_id in each.offsets), None) or import_at(state, server.address)
+    own = import_of(state, server.address, server.replication_id)
     # A server that is not recognized may be the origin of a file, or have another address.
     known = own or next((each for each in state.imports if each.shortfall), None)
     if known is None:
-        return ""
+        file = next((each for each in state.imports if _may_have_saved(server, each)), None)
+        return "" if file is None else f"the server may have saved {file.source}, and has another replication id than that file"
     source = known.source if known.keys < 0 else f"{known.source}, which had {known.keys:,} keys,"
     if known.shortfall:
         return f"the import of {source} {known.shortfall}"
     if known.lineage != lineage_of(state):
         return f"the cluster may have lost data since the import of {source} ended"
-    if (left_at := known.followed_until if server.followed_until is None else server.followed_until) is not None:
+    if known.followed_until is not None:
+        name = f"the server that saved {known.source}" if known.taken_ms else known.source
+        left_at = known.followed_until if known.followed_until >= 0 or server.followed_until is None else server.followed_until
         if left_at < 0:
-            return f"{known.source} has stopped following while its node was down, and may have been written since"
+            return f"{name} has stopped following while its node was down, and may have been written since"
         was_written = _has_grown(left_at, server.offset, now_ms - known.when_ms)
-        return f"{known.source} was written after it stopped following the cluster" if was_written else ""
+        return f"{name} was written after it stopped following the cluster" if was_written else ""
     if flushed_ms > known.when_ms:
         return f"a database of the cluster was flushed after the import of {source} ended"
     if server.replication_id not in known.offsets:
@@ -79,6 +83,11 @@ def lacked_data(state: ControlState, server: Applicant, *, flushed_ms: int, now_
     if not _has_grown(known.offsets[server.replication_id], server.offset, now_ms - (known.taken_ms or known.when_ms)):
         return ""
     return f"the server was written after it saved {source}" if known.taken_ms else f"{source} was written after its import ended"
+
+
+def _may_have_saved(server: Applicant, file: Import) -> bool:
+    """Return whether a server may be the origin of a file. A restart or REPLICAOF NO ONE changes its id, but keeps its offset."""
+    return bool(file.taken_ms) and not file.port and any(0 < offset <= server.offset for offset in file.offsets.values())
 
 
 def _has_grown(before: int, after: int, elapsed_ms: int) -> bool:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from hypercache.cluster_state._imports import import_at, lacked_data
+from hypercache.cluster_state._imports import import_of, lacked_data
 from hypercache.cluster_state.losses import are_losses_counted, lineage_of
 from hypercache.cluster_state.remotes import missing_holder
 from hypercache.limits import STORES_MAX_COUNT
@@ -93,10 +93,13 @@ class ClusterSource:
         flushed_ms = max((each.flushed_ms for each in stores), default=0)
         return lacked_data(self._state(), server, flushed_ms=flushed_ms, now_ms=self._keyspace.now_ms)
 
-    def note_follower(self, address: tuple[str, int], followed_until: int) -> None:
-        """Record `Import.followed_until`, if the cluster has imported the server at an address."""
-        known = import_at(self._state(), address)
+    def note_follower(self, address: tuple[str, int], former_id: str, followed_until: int) -> None:
+        """Record `Import.followed_until`, if the cluster has imported a server. ``former_id`` is the one in its PSYNC."""
+        known = import_of(self._state(), address, former_id)
         if known is not None and not known.shortfall and known.followed_until != followed_until:
+            if not known.port:
+                # A file has no address, and the server loses its id by following.
+                known = replace(known, host=address[0], port=address[1])
             self._record_import(msgspec.json.encode(replace(known, followed_until=followed_until)), lambda _: None)
 
     def unnumbered_stores(self) -> list[str]:

@@ -53,7 +53,7 @@ class Gateway:
         self._clock = clock
         self._rng = rng
         self._replicas: list[Replica] = []
-        self._noted: dict[tuple[str, int], int] = {}  # `Replica.followed_until` by address, as of the last tick
+        self._noted: dict[tuple[str, int], tuple[str, int]] = {}  # `former_id` and `followed_until` by address, at the last tick
         self._copies: deque[tuple[float, tuple[str, int]]] = deque(maxlen=_COPIES_MAX_COUNT)  # each one's time and address
         self._ticks = PeriodicTask(self._tick, clock)
         self._refusals = LogLimiter(_log, clock, "refused replicas")
@@ -148,6 +148,7 @@ class Gateway:
             client,
             handshake,
             replication_id,
+            former_id="" if position is None else position[0],
             settings=self._settings,
             rng=self._rng,
             now=self._clock.seconds,
@@ -179,7 +180,9 @@ class Gateway:
             self._ticks.stop()
 
     def _note_followers(self) -> None:
-        offsets = {each.address: each.followed_until for each in self._replicas if each.followed_until is not None}
+        offsets = {
+            each.address: (each.former_id, each.followed_until) for each in self._replicas if each.followed_until is not None
+        }
         noted, self._noted = self._noted, offsets
-        for address, offset in sorted(offsets.items() - noted.items()):
-            self._source.note_follower(address, offset)
+        for address, (former_id, offset) in sorted(offsets.items() - noted.items()):
+            self._source.note_follower(address, former_id, offset)

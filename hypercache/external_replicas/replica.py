@@ -62,6 +62,7 @@ class Replica(OutputProducer):
 
     Args:
         replication_id: names its stream; empty for SYNC, whose client acknowledges nothing and cannot continue.
+        former_id: the replication id in its PSYNC; empty for SYNC.
         on_copy: called when its full copy begins.
     """
 
@@ -72,6 +73,7 @@ class Replica(OutputProducer):
         handshake: Handshake,
         replication_id: str,
         *,
+        former_id: str,
         settings: Settings,
         rng: random.Random,
         now: Callable[[], float],
@@ -81,6 +83,7 @@ class Replica(OutputProducer):
         self.client: ClientProtocol | None = client
         self.handshake = handshake
         self.replication_id = replication_id
+        self.former_id = former_id
         self.address = address_of(client.session, handshake)
         self._source = source
         self._settings = settings

@@ -390,17 +390,39 @@ def test_server_is_not_erased_after_a_rollback_from_a_cluster_that_was_down(sour
     assert_refused(source, port, "stopped following")
 
 
-@pytest.mark.parametrize("is_written", [False, True])
-def test_server_follows_unless_it_was_written_after_it_saved_the_imported_file(source, port, tmp_path, is_written):
+def test_server_follows_at_once_after_a_rollback_and_a_new_import(source, port):
+    for _ in range(2):
+        hypercache(port, "import", "--from", url(source), "--replace")
+        assert_follows(source, port)
+        run(source, "REPLICAOF NO ONE", "SET late 1")
+
+
+def import_saved_file(source, port, tmp_path):
+    """Import the RDB file of a server that has had a replica."""
     with Connection(Server(f"127.0.0.1:{source}")) as replica:
         replica.call("PSYNC", "?", -1)
     wait_until(lambda: not info(source, "persistence")["rdb_bgsave_in_progress"].strip("0"))
-    run(source, "SAVE", "SET late 1" if is_written else "PING")
+    run(source, "SET early 1", "SAVE")
     hypercache(port, "import", tmp_path / "source/dump.rdb")
-    if is_written:
-        assert_refused(source, port, "was written after it saved")
-    else:
-        assert_follows(source, port)
+
+
+def test_server_is_not_erased_if_it_was_written_after_it_saved_the_imported_file(source, port, tmp_path):
+    import_saved_file(source, port, tmp_path)
+    run(source, "SET late 1")
+    assert "was written after it saved" in refusal_of(source, port)
+    # This changes its replication id, as a restart does.
+    run(source, f"REPLICAOF 127.0.0.1 {port}", "REPLICAOF NO ONE")
+    assert_refused(source, port, "may have saved")
+
+
+def test_server_is_not_erased_after_a_rollback_from_the_import_of_its_file(source, port, tmp_path):
+    import_saved_file(source, port, tmp_path)
+    assert_follows(source, port)
+    run(port, "SET new 1")
+    wait_until(lambda: run(source, "GET new") and "lag=0" in info(port, "replication")["external_replica0"])
+    run(source, "REPLICAOF NO ONE", "SET late 1")
+    wait_until(lambda: "after it stopped following" in refusal_of(source, port))
+    assert_refused(source, port, "after it stopped following")
 
 
 def test_server_is_not_erased_if_the_import_has_left_out_data(source, port):
