@@ -9,7 +9,7 @@ from functools import partial
 from inspect import Parameter
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
 
-from .checks import AmbiguousCallError
+from ._checks import AmbiguousCallError
 from .clients import Client
 from .fill import ABSENT, Batch
 from .functions import AsyncWrapper, FunctionCache, FunctionCall, SyncWrapper, TakesCls, TakesSelf, Unrelated

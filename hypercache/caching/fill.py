@@ -16,7 +16,7 @@ from typing import Any, Final
 from redis import exceptions
 
 from . import failures
-from .checks import Verdict
+from ._checks import Verdict
 from .clients import is_async, socket_timeout, synchronous_client
 from .computations import Computation, Computations, Deadlock, running
 from .forking import reset_if_forked

@@ -12,7 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from redis.exceptions import RedisClusterException, RedisError
 
-from .checks import AmbiguousCallError, Check, CheckedKeys, UncheckedCallError
+from ._checks import AmbiguousCallError, Check, CheckedKeys, UncheckedCallError
 from .classmethods import is_in_plain_class_method, watch_class_body
 from .clients import Client, resolve
 from .fill import ABSENT, Batch, deserialize, value_of_hit

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Protocol
 
-from .checks import Check
+from ._checks import Check
 from .computations import Computation, Watch
 from .keys import Arguments, Tag
 from .statistics import Event
@@ -44,7 +44,7 @@ class Item:
     is_transient: bool = False  # its result must not be cached
     is_foreign: bool = False  # the tags of the value that was read last show that another function has stored it
     is_unproven: bool = False  # the value that was read last does not show that decorators pass on calls like this one
-    is_assumed: bool = True  # the key is the first that was tried; see `checks`
+    is_assumed: bool = True  # the key is the first that was tried; see `_checks`
     spares: dict[str, bytes] = field(default_factory=dict)  # the leases on the other keys that the result may belong under
     watch: Watch | None = None
     notice: bytes | None = None  # the notice of a failure when the call began to wait for another process

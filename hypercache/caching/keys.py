@@ -75,7 +75,7 @@ class CallKeys:
         accepted = self._accepted_by(function) if supplied is None else self._declared_by(function)
         self._signature, self._change = accepted.signature, accepted.change
         self.observed: Final = accepted.source if accepted.is_assumed else None
-        """The function that is assumed to get the arguments in their positions. `checks` verifies that."""
+        """The function that is assumed to get the arguments in their positions. `_checks` verifies that."""
         self.signature: Final = self._reported if self._change is Change.UNKNOWN else self._signature
         """The parameters that tags and the ids of a batch refer to."""
         parameters, instances = self._signature.parameters, _instances_of(function)

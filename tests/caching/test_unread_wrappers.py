@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache import cached, cached_batch
-from hypercache.caching.identity.entries import watching
+from hypercache.caching.identity._watching import watching
 from tests.caching.support import active_leases, commands
 from tests.caching.test_identity import HIDDEN, OBSCURE, PASSING_ON, Proxy, Supplying, history, passing, wrapping
 from tests.conftest import wait_until

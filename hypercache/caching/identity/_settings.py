@@ -11,7 +11,7 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from ..limits import SETTINGS_MAX_COUNT
-from .entries import code_of
+from ._watching import code_of
 from .signatures import layers
 from .values import is_proxy
 

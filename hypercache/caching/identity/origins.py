@@ -26,7 +26,7 @@ from ..forking import ProcessState
 from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT, PROGRAM_FILES_MAX_COUNT
 from ._settings import Settings
 from ._sources import locate, program_digest
-from .entries import code_of
+from ._watching import code_of
 from .signatures import closure_of, layers
 from .values import SIMPLE, attributes, canonical, find, has_plain_state, import_name, is_proxy, is_standard, stable_text
 

@@ -1,7 +1,7 @@
 """Finds the parameters that a callable really takes.
 
 `functools.wraps` makes a wrapper report the signature of the function within, even if it changes the arguments. Only a wrapper's
-own calls of that function are read, and those of a helper that it names. What other code does is observed instead: see `checks`.
+own calls of that function are read, and those of a helper that it names. What other code does is observed instead: see `_checks`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from inspect import Parameter, Signature
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from .entries import code_of
+from ._watching import code_of
 
 POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)

@@ -41,7 +41,7 @@ from weakref import WeakKeyDictionary
 
 from ..limits import STATE_OBJECTS_MAX_COUNT
 from ..statistics import log
-from .entries import code_of
+from ._watching import code_of
 from .signatures import closure_of
 
 SIMPLE: Final = frozenset((type(None), bool, int, float, str, bytes))

@@ -16,7 +16,7 @@ from enum import IntEnum
 from inspect import BoundArguments, Parameter
 from typing import Any, Final, NamedTuple
 
-from .identity.entries import watchable, watching
+from .identity._watching import watchable, watching
 from .identity.origins import TRAILER_BYTES, mark_in, trailer_of
 from .identity.signatures import signature_of
 from .keys import RECEIVERS, CallKeys, is_same
@@ -293,7 +293,7 @@ def _proof_in(data: bytes, tags: Sequence[bytes]) -> Proof | None:
 
 
 class _Observation:
-    """Compares what a function receives with the arguments of one call. See `entries.Listener`."""
+    """Compares what a function receives with the arguments of one call. See `_watching.Listener`."""
 
     def __init__(self, owner: CheckedKeys, shape: _Shape, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
         call, positional = owner.keys.assign(args, kwargs), owner.keys.signature.bind_partial(*args)
