@@ -165,6 +165,76 @@ def test_copies_share_values_only_if_the_function_uses_equal_settings(
     assert deploy("other", "billing") == ["billing", "1"]
 
 
+COPY = """
+import functools, json, os, sys, types, redis
+from pathlib import Path
+from hypercache.caching import cached
+IS_WEB, ROOT = Path.cwd().name == "web", Path(__file__).parent
+{before}
+
+@cached(redis.Redis(port=int(sys.argv[1])), ttl=600)
+def load():
+    return {expression}
+
+{after}
+print(load(), load.cache_stats().computations)
+"""
+ENVIRON = "os.environ['OWNER']"
+USES = {
+    "imported environ": ("from os import environ", "environ['OWNER']", ""),
+    "underscore": ("", f"{ENVIRON}.strip('_')", ""),
+    "string like a global": ("", f"{ENVIRON}.strip('IS_WEB')", ""),
+    "filled later": ("config = {}", "config['owner']", f"config.update(owner={ENVIRON})"),
+    "assigned again": ("owner = 'nobody'", "owner", f"owner = {ENVIRON}"),
+    "attribute assigned again": (
+        "class Shop:\n def __init__(self): self.owner = ''\nshop = Shop()",
+        "shop.owner",
+        f"shop.owner = {ENVIRON}",
+    ),
+    "default": (f"def get(owner={ENVIRON}): return owner", "get()", ""),
+    "closure": (f"get = (lambda owner: lambda: owner)({ENVIRON})", "get()", ""),
+    "table of functions": (f"def get(): return {ENVIRON}\ntable = [get]", "table[0]()", ""),
+    "getattr": (f"class Config: owner = {ENVIRON}", "getattr(Config, 'owner')", ""),
+    "dict with the directory": (f"config = dict(owner={ENVIRON}, root=ROOT)", "config['owner']", ""),
+    "object with the directory": (f"config = types.SimpleNamespace(owner={ENVIRON}, root=ROOT)", "config.owner", ""),
+    "lazy global": (f"own = None\ndef get():\n global own\n own = own or {ENVIRON}\n return own", "get()", "IS_WEB and get()"),
+    "cached_property": (
+        f"class Shop:\n @functools.cached_property\n def owner(self): return {ENVIRON}\nshop = Shop()",
+        "shop.owner",
+        "IS_WEB and shop.owner",
+    ),
+    "counter": (f"counts = dict(a=0)\ndef get():\n counts['a'] += 1\n return {ENVIRON}", "get()", "IS_WEB and get()"),
+    "lazy object": (
+        "class Lazy:\n __class__ = property(lambda self: print('loaded'))\nobjects = [Lazy()]",
+        f"objects and {ENVIRON}",
+        "",
+    ),
+}
+
+
+@pytest.fixture
+def deploy_copy(node: NodeProcess, client: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    def deploy(directory: str, owner: str, before: str, expression: str, after: str) -> list[str]:
+        (root := tmp_path / directory / "app").mkdir(parents=True)
+        (root / "main.py").write_text(COPY.format(before=before, expression=expression, after=after))
+        monkeypatch.setenv("OWNER", owner)
+        monkeypatch.setenv("_", directory)
+        return python(tmp_path / directory, "-c", "import app.main", node.resp_port)
+
+    return deploy
+
+
+@pytest.mark.parametrize("use", USES.values(), ids=USES)
+def test_setting_separates_copies_and_state_does_not(deploy_copy: Any, use: tuple[str, ...]) -> None:
+    results = [deploy_copy(*each, *use) for each in (("web", "shop"), ("worker", "shop"), ("other", "billing"))]
+    assert results == [["shop", "1"], ["shop", "0"], ["billing", "1"]]
+
+
+def test_directory_within_a_setting_separates_copies_if_the_function_names_it(deploy_copy: Any) -> None:
+    use = ("config = dict(paths=types.SimpleNamespace(root=ROOT))", "config['paths'].root.parent.name", "")
+    assert [deploy_copy(each, "shop", *use) for each in ("web", "worker")] == [["web", "1"], ["worker", "1"]]
+
+
 @pytest.mark.parametrize(
     ("source", "changed"),
     [

@@ -105,7 +105,8 @@ import os, sys, django, redis
 from django.conf import settings
 from hypercache.caching import cached
 os.environ["DJANGO_SETTINGS_MODULE"], runs = "local_settings", []
-django.setup()
+if sys.argv[2] == "setup":
+    django.setup()
 
 @cached(redis.Redis.from_url(sys.argv[1]), ttl=60)
 def owner():
@@ -115,13 +116,14 @@ def owner():
 print(owner(), len(runs), end="")
 """
 
-    def deploy(owner: str) -> str:
+    def deploy(owner: str, start: str = "setup") -> str:
         with tempfile.TemporaryDirectory() as directory:
             Path(directory, "main.py").write_text(program)
             Path(directory, "local_settings.py").write_text(f"BASE_DIR, OWNER = __file__, {owner!r}")
-            return subprocess.check_output([sys.executable, Path(directory, "main.py"), sys.argv[1]], text=True)
+            return subprocess.check_output([sys.executable, Path(directory, "main.py"), sys.argv[1], start], text=True)
 
     assert list(map(deploy, ("shop", "shop", "billing"))) == ["shop 1", "shop 0", "billing 1"]
+    assert [deploy(each, "lazily") for each in ("shop", "billing")] == ["shop 1", "billing 1"]
 
 
 def check_arguments() -> None:

@@ -28,7 +28,18 @@ from ._settings import Settings
 from ._sources import locate, program_digest
 from ._watching import code_of
 from .signatures import closure_of, layers
-from .values import SIMPLE, attributes, canonical, find, has_plain_state, import_name, is_proxy, is_standard, stable_text
+from .values import (
+    SIMPLE,
+    attributes,
+    canonical,
+    find,
+    has_plain_state,
+    holds_proxy,
+    import_name,
+    is_proxy,
+    is_standard,
+    stable_text,
+)
 
 _TAG_PREFIX: Final = b"hypercache:origin:"
 _TRAILER_START: Final = b"\r\t\r\r\t\n\t\r"
@@ -116,7 +127,7 @@ def _instance_text(value: object) -> str:
 
 def _canonical_or_none(value: object) -> str | None:
     with suppress(Exception):  # also from the `__cache_key__` of an object that is not initialized yet
-        return None if is_proxy(value) else stable_text(value)
+        return None if holds_proxy(value) else stable_text(value)
     return None
 
 
@@ -304,7 +315,7 @@ def origin_of(function: Any, name: str, key: object, instances: Collection[objec
 
 
 def _copy_text(chain: list[Any], path: str, text: str) -> Callable[[], str | None] | None:
-    """See `Origin`. The settings are read now, and again at the first call for those that are assigned later."""
+    """See `Origin`. The settings are read now, and again at the first call."""
     inner = chain[-1]
     package = inner.__globals__.get("__package__") or ""
     if (digest := program_digest(path, package)) is None:
@@ -312,18 +323,22 @@ def _copy_text(chain: list[Any], path: str, text: str) -> Callable[[], str | Non
     functions = [each for each in chain if type(each) is FunctionType]
     # An application may define a closure for each request.
     identity = (id(inner.__globals__), *map(code_of, functions))
-    with _names.lock:
-        settings = _names.settings.get(identity) or Settings(locate(path, package)[1], lambda value: _Outline(()).of(value))
-        if len(_names.settings) < PROGRAM_FILES_MAX_COUNT:
-            _names.settings[identity] = settings
+    try:
+        settings = _names.settings.get(identity) or Settings(
+            locate(path, package)[1], lambda each: _Outline(()).of(each), functions
+        )
+    except Exception:  # noqa: BLE001 - an object that cannot be examined costs only misses
+        return None
+    if len(_names.settings) < PROGRAM_FILES_MAX_COUNT:
+        _names.settings[identity] = settings
 
     def read() -> str | None:
         owner = find(inner.__module__, inner.__qualname__.rpartition(".")[0])
-        with _names.lock, suppress(Exception):  # an object that cannot be examined costs only misses
-            return None if (found := settings.read([*functions, owner])) is None else text + digest + found
+        with suppress(Exception):
+            return None if (found := settings.text([*functions, owner])) is None else text + digest + found
         return None
 
-    return None if read() is None else read
+    return read
 
 
 def origin_of_named(function: Any, instances: Mapping[str, object], ignored: Collection[str]) -> Origin | None:

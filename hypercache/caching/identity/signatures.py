@@ -265,13 +265,25 @@ def named_by_wrappers(function: Any, parameters: Collection[str]) -> set[str]:
 def modifies(function: Any, parameters: Collection[str]) -> bool:
     """Return whether a function's own code modifies the object of one of these parameters. Code that it calls is not read."""
     inner = layers(function)[-1]
-    targets = [
+    targets = _modified_objects(code_of(inner)) if type(inner) is FunctionType else []
+    return any(each.operation == "LOAD" and each.argument in parameters for each in targets)
+
+
+def modified_names(code: CodeType) -> set[str]:
+    """Return the attributes and the variables, other than local ones, that some code assigns or whose objects it modifies."""
+    assigned = {each.argval for each in dis.get_instructions(code) if each.opname in ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR")}
+    targets = _modified_objects(code)
+    variables = {each.argument for each in targets if each.operation == "LOAD"} - {*code.co_varnames}
+    return assigned | variables | {each.argument for each in targets if each.operation == "ATTRIBUTE"}
+
+
+def _modified_objects(code: CodeType) -> list[_Node]:
+    return [
         node.operands[-2 if node.operation.endswith("SUBSCR") else -1]
-        for node in (_nodes(code_of(inner)) if type(inner) is FunctionType else ())
+        for node in _nodes(code)
         if node.operation in ("STORE_ATTR", "DELETE_ATTR", "STORE_SUBSCR", "DELETE_SUBSCR")
         or (node.operation == "ATTRIBUTE" and node.argument in _MODIFYING)
     ]
-    return any(each.operation == "LOAD" and each.argument in parameters for each in targets)
 
 
 def _is_equivalent(first: Parameter, second: Parameter | None) -> bool:
@@ -297,6 +309,8 @@ def _nodes(code: CodeType) -> Iterator[_Node]:
     """Yield the instructions of code with their operands, and then those of the functions that it defines."""
     stack: list[_Node] = []
     for operation, argument, growth in _steps(code):
+        if operation == "COPY" and len(stack) > 2 and stack[-1][:2] == ("COPY", 2):  # ``items[name] += 1`` copies both operands
+            yield _Node("STORE_SUBSCR", None, tuple(stack[-3:-1]))
         is_statement = operation.startswith(("STORE", "DELETE", "POP", "JUMP"))
         # A conditional expression jumps forward after its first value, and only one of its values stays.
         count = (operation == "JUMP_FORWARD") - growth if is_statement else 1 if operation == "ATTRIBUTE" else 1 - growth

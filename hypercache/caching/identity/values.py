@@ -204,6 +204,11 @@ def is_proxy(value: object) -> bool:
     return any("__class__" in vars(base) for base in type(value).__mro__[:-1])
 
 
+def holds_proxy(value: object) -> bool:
+    """Return whether a value is a lazy object, or has one in its collections and dataclasses."""
+    return any(map(is_proxy, reachable(value, _is_data)))
+
+
 def stable_text(value: object) -> str | None:
     """Like `canonical`, but return None if the text has the state of an object without a key, which may change at any time."""
     text = canonical(value)
@@ -370,13 +375,14 @@ def _definition(kind: type) -> str:
         for base in reversed(kind.__mro__)
         for name, each in vars(base).items()
         if not name.startswith("__")
-        and all(type(part) in SIMPLE for part in reachable(each, _is_collection) if not _is_collection(part))
+        and all(type(part) in SIMPLE for part in reachable(each, is_collection) if not is_collection(part))
     }
     names = [*getattr(kind, "__dataclass_fields__", ()), *getattr(kind, "__members__", ())]
     return ascii((import_name(kind.__module__), [base.__qualname__ for base in kind.__mro__], names)) + _items(constants.items())
 
 
-def _is_collection(value: object) -> bool:
+def is_collection(value: object) -> bool:
+    """Return whether a value is a built-in collection, and not of a subclass."""
     return type(value) in _COLLECTIONS
 
 
