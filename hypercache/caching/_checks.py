@@ -331,8 +331,11 @@ class _Observation:
             return Verdict.MOVED
         if changed and not is_own:
             return None
-        # A decorator may convert arguments, as a validator does. One that keeps none, or no ignored one, may also have moved them.
-        if shape.has_room and changed and (changed & ignored or passed.keys() <= {*changed, *RECEIVERS}):
+        # A decorator may convert arguments, as a validator does. It may have moved them if none is left in its place from the
+        # first hidden one on, or if a changed one equals another argument or a default, which would conceal its move.
+        rest = [place for place in list(passed)[min(shape.hidden, default=0) :] if place not in RECEIVERS]
+        is_concealed = any(is_same(passed[place], value) for place in changed for value in received.values())
+        if shape.has_room and changed and (is_concealed or changed.issuperset(rest)):
             return shape.unobserved
         has_defaults = all(is_same(received.get(name, _ABSENT), self._owner.defaults[name]) for name in shape.omitted)
         return Verdict.PASSED if has_defaults else Verdict.DEFAULTS

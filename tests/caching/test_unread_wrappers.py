@@ -9,6 +9,7 @@ import inspect
 import json
 import logging
 import marshal
+import os
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -127,8 +128,8 @@ def test_argument_that_unread_code_supplies_hides_no_other(
     assert (len(caplog.records), "supplied=" in caplog.text) == (1, True)
 
 
-def in_library(body: str) -> Any:
-    scope = {"__name__": "library.retry", "__file__": "/venv/site-packages/library/retry.py", "unread": unread}
+def in_library(body: str, module: str = "library.retry") -> Any:
+    scope = {"__name__": module, "__file__": "/venv/site-packages/library/retry.py", "unread": unread}
     exec(f"make = lambda f: lambda *args, **kwargs: {body}", scope)
     return wrapping(scope["make"])
 
@@ -244,6 +245,42 @@ def test_key_function_with_other_names_hides_no_argument(client: redis.Redis) ->
 def test_equal_arguments_do_not_show_that_their_order_is_kept(client: redis.Redis) -> None:
     function = cached(client, ttl=60, ignore="db")(CHANGING["reordering"](history))
     assert [function(1, 1), function(2, 3), function(4, 3)] == [(1, 1), (2, 1), (4, 1)]
+
+
+@OPTIONS
+def test_argument_that_equals_a_default_does_not_conceal_its_move(client: redis.Redis, options: dict[str, Any]) -> None:
+    function = cached(client, ttl=60, **options)(in_context(invoices))
+    assert [function(1, 1), function(2, 1)] == [(1, 1), (2, 1)]
+
+
+def test_ignored_argument_that_a_validator_converts_stays_ignored(client: redis.Redis, caplog: pytest.LogCaptureFixture) -> None:
+    function = cached(client, ttl=60, ignore="db")(in_library("unread(f)(int(args[0]), *args[1:])")(invoices))
+    assert (function("11", "ann"), function("12", "ann"), function.cache_stats().hits) == (("ann", 1), ("ann", 1), 1)
+    assert caplog.text == ""
+
+
+@OPTIONS
+def test_retry_library_costs_no_computation_for_another_form_of_call(client: redis.Redis, options: dict[str, Any]) -> None:
+    function = cached(client, ttl=60, **options)(in_library("unread(f)(*args, **kwargs)", "tenacity")(invoices))
+    assert {function("r1", 7, page=1), function("r2", 7), function(3, 7)} == {(7, 1)}
+    assert function.cache_stats().computations == 1
+
+
+def test_compiler_below_gets_the_code_of_the_function(client: redis.Redis) -> None:
+    code = invoices.__code__
+    compiler = in_library("unread(f).__code__.co_code", "numba.core.dispatcher")
+    for wrapped in (compiler(invoices), unread_passing(compiler(invoices))):
+        client.flushall()
+        assert cached(client, ttl=60, name="f")(wrapped)("db", "ann") == code.co_code
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_process_gets_the_code_of_a_watched_function_back() -> None:
+    code = invoices.__code__
+    with watching(invoices, lambda args, kwargs, is_own: None):
+        if (pid := os.fork()) == 0:
+            os._exit(0 if invoices.__code__ is code else 1)
+    assert (os.waitpid(pid, 0)[1], invoices.__code__) == (0, code)
 
 
 def test_single_positional_argument_does_not_show_that_the_order_is_kept(client: redis.Redis) -> None:

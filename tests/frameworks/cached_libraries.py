@@ -77,6 +77,9 @@ def check_passing_decorator(name: str, options: dict[str, Any]) -> None:
     assert len({keys[0], function.key("r1", "bob"), function.key("r1", "ann", 2)}) == 3, name
     assert [call(function, each, "ann") for each in ("r1", "r2")] == [("ann", 1)] * 2, name
     assert (runs, call(function.invalidate_tags, "user:ann")) == (["r1"], 1), (name, runs)
+    if name.startswith(("tenacity", "pybreaker")):
+        assert {call(function, "r3", "bob", page=1), call(function, "r4", "bob"), call(function, 5, "bob")} == {("bob", 1)}
+        assert runs == ["r1", "r3"], (name, runs)
 
 
 def check_supplying_decorator() -> None:

@@ -56,6 +56,11 @@ class _Hooks(ProcessState):
 
     def _reset(self) -> None:
         self.lock = threading.RLock()
+        for function in list(self.of):  # the threads that watch them do not exist in a forked process
+            self.remove(function)
+
+    def remove(self, function: FunctionType) -> None:
+        function.__code__ = self.of.pop(function).original.__code__
 
 
 _hooks: Final = _Hooks()
@@ -90,8 +95,8 @@ def watching(function: FunctionType, listener: Listener) -> Iterator[None]:
         _current.set(outer)  # unlike `reset`, this also works when the garbage collector closes a coroutine
         with _hooks.lock:
             del hook.listeners[listener]
-            if not hook.listeners:
-                function.__code__ = _hooks.of.pop(function).original.__code__
+            if not hook.listeners and _hooks.of.get(function) is hook:
+                _hooks.remove(function)
 
 
 def _stub(code: CodeType, hook: Callable[..., Any]) -> CodeType:

@@ -7,7 +7,6 @@ own calls of that function are read, and those of a helper that it names. What o
 from __future__ import annotations
 
 import dis
-import functools
 import inspect
 import sys
 from collections.abc import Callable, Collection, Iterator
@@ -24,6 +23,8 @@ VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _CALLS: Final = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
 _SKIPPED: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "PRECALL", "KW_NAMES", "RESUME", "LIST_TO_TUPLE", "CALL_INTRINSIC_1")
 _BINDING: Final = (("ATTRIBUTE", "bind"), ("ATTRIBUTE", "bind_partial"))
+_PASSING_PACKAGES: Final = ("pybreaker", "retrying", "stamina", "tenacity")
+"""Their decorators are known to pass the arguments on, which saves the computations that would show it."""
 _READING: Final = ("get", "items", "keys", "values", "copy")
 _MODIFYING: Final = frozenset(
     "add append clear discard extend insert pop popitem remove reverse setdefault sort update".split()  # noqa: SIM905
@@ -91,17 +92,27 @@ def accepted_by(function: Any, ignored: Collection[str]) -> Accepted:
             return within._replace(signature=signature_of(MethodType(stand_in, function.__self__)))
         change = max(within.change, Change.KNOWN) if hasattr(function, "__wrapped__") else within.change
         return within._replace(signature=signature_of(partial(stand_in, *function.args, **function.keywords)), change=change)
-    if getattr(function, "__signature__", None) not in (None, getattr(inner, "__signature__", None)):
+    # numba compiles the function's code at the first call, so that code must not be replaced to observe it.
+    is_compiled = _package_of(function) == "numba"
+    if is_compiled or getattr(function, "__signature__", None) not in (None, getattr(inner, "__signature__", None)):
         return Accepted(signature_of(function), function)
     within = accepted_by(inner, ignored)
     if hasattr(type(function), "cache_info") or hasattr(type(function), "cache_stats"):  # `lru_cache` and `cached`
         return within
-    if type(function) is FunctionType and function.__globals__ is vars(functools):  # `singledispatch`
+    if _package_of(function) in _PASSING_PACKAGES:
+        return within
+    if _package_of(function) == "functools":  # `singledispatch`
         return within._replace(change=max(within.change, Change.INDIRECT))
     own = _through(function, inner, within.signature, ignored)
     if own.source is inner:
         own = own._replace(source=within.source, is_assumed=own.is_assumed or within.is_assumed)
     return own._replace(change=max(own.change, within.change))
+
+
+def _package_of(wrapper: Any) -> str:
+    """Return the package that defines a wrapper. Its ``__module__`` is that of the function within."""
+    module = wrapper.__globals__.get("__name__") if type(wrapper) is FunctionType else type(wrapper).__module__
+    return str(module).partition(".")[0]
 
 
 def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collection[str]) -> Accepted:
