@@ -3,6 +3,9 @@
 A call first tries the key that the function's signature gives. The first computation of each *shape* of call observes what the
 function receives, and that `Verdict` chooses the keys of the shape from then on. A value under the signature's key carries a
 `Proof`, so that another process can use it without a computation of its own.
+
+An argument is *hidden* if ``ignore`` or ``key`` may leave it out of the key. If a decorator moves the arguments, the wrong one
+would be left out.
 """
 
 from __future__ import annotations
@@ -44,18 +47,18 @@ class Verdict(IntEnum):
     MOVED = 2  # the key has the arguments as they are passed
 
 
-_PASSED: Final = Verdict.PASSED
+_PASSED: Final = Verdict.PASSED  # a hit reads a global faster than a member
 
 
 class Proof(NamedTuple):
-    """The ways in which a call could have been changed. On a value, it shows that its call was not."""
+    """The changes to a call that were ruled out when its value was computed, or that a call needs to have ruled out."""
 
-    risks: int  # 32 bits: the lowest for positional arguments, which could be reordered, and one for each omitted default
-    kind: int  # a hash of the type of the first hidden argument, by which a decorator may decide to supply it; or 0
+    changes: int  # 32 bits: the lowest for reordering the positional arguments, and one for replacing each omitted default
+    hidden_type: int  # a hash of the type of the first hidden argument, by which a decorator may decide to supply it; or 0
 
     def covers(self, other: Proof) -> bool:
         """Return whether decorators that passed on this call are believed to pass on the other."""
-        return not other.risks & ~self.risks and other.kind in (0, self.kind)
+        return not other.changes & ~self.changes and other.hidden_type in (0, self.hidden_type)
 
     @property
     def trailer(self) -> bytes:
@@ -68,7 +71,7 @@ class Proof(NamedTuple):
         return [_TAG_PREFIX + self._mark().hex().encode()]
 
     def _mark(self) -> bytes:
-        return self.risks.to_bytes(4) + self.kind.to_bytes(4)
+        return self.changes.to_bytes(4) + self.hidden_type.to_bytes(4)
 
 
 @dataclass(slots=True)
@@ -78,17 +81,17 @@ class _Shape:
     fits: bool  # the function's signature
     omitted: list[str]  # the keyed defaults that they leave out
     hidden: list[int]  # the positions of the arguments that their keys may leave out
-    has_room: bool  # for one more positional argument
+    fits_one_more: bool  # positional argument, so that a decorator could insert one
     needed: Proof  # by a call, to use a value
     proof: Proof | None  # for their values; None if a value without one is as good
     verdict: Verdict | None  # it never changes once it is known
     is_proven: bool = False  # by a stored value
-    was_called: bool = False
+    was_called: bool = False  # and not only passed to `key` or `invalidate`
 
     @property
     def unobserved(self) -> Verdict:
         """The verdict that is safe if the function was not seen to receive the arguments."""
-        return Verdict.MOVED if self.has_room and self.hidden else Verdict.DEFAULTS if self.omitted else Verdict.PASSED
+        return Verdict.MOVED if self.fits_one_more and self.hidden else Verdict.DEFAULTS if self.omitted else Verdict.PASSED
 
 
 class CheckedKeys:
@@ -120,14 +123,14 @@ class CheckedKeys:
         omitted = [each for each in self.defaults if each not in call.arguments]
         bits = sum({1 << min(index, 31) for index, each in enumerate(self.defaults, 1) if each in omitted})
         count = len(args) - (next(iter(call.arguments), None) in RECEIVERS)
-        has_room = self.keys.assign((None, *args), kwargs) is not None
-        kind = zlib.crc32(type(args[hidden[0]]).__qualname__.encode()) if hidden else 0
-        needed = Proof(bits | (count > 1), kind if has_room else 0)
+        fits_one_more = self.keys.assign((None, *args), kwargs) is not None
+        hidden_type = zlib.crc32(type(args[hidden[0]]).__qualname__.encode()) if hidden else 0
+        needed = Proof(bits | (count > 1), hidden_type if fits_one_more else 0)
         # If all arguments are in the key, ``f(7)`` vouches for the order of ``f(7, "en")``.
-        proof: Proof | None = Proof(bits | (count > (1 if self.hides else 0)), kind)
+        proof: Proof | None = Proof(bits | (count > (1 if self.hides else 0)), hidden_type)
         if not self.hides and count > 0 and len(omitted) == len(self.defaults):
             proof = None
-        return _Shape(True, omitted, hidden, has_room, needed, proof, None if any(needed) else Verdict.PASSED)
+        return _Shape(True, omitted, hidden, fits_one_more, needed, proof, None if any(needed) else Verdict.PASSED)
 
     def trusted_key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the key of a call, if any value under it is the call's own. Raises `UncheckedCallError` otherwise."""
@@ -335,7 +338,7 @@ class _Observation:
         # first hidden one on, or if a changed one equals another argument or a default, which would conceal its move.
         rest = [place for place in list(passed)[min(shape.hidden, default=0) :] if place not in RECEIVERS]
         is_concealed = any(is_same(passed[place], value) for place in changed for value in received.values())
-        if shape.has_room and changed and (is_concealed or changed.issuperset(rest)):
+        if shape.fits_one_more and changed and (is_concealed or changed.issuperset(rest)):
             return shape.unobserved
         has_defaults = all(is_same(received.get(name, _ABSENT), self._owner.defaults[name]) for name in shape.omitted)
         return Verdict.PASSED if has_defaults else Verdict.DEFAULTS

@@ -70,7 +70,7 @@ class CallKeys:
         self._tags = tags if callable(tags) else tag_list(tags)
         self._reported = signature_of(function)
         self.is_doubtful = False
-        """Whether a wrapper is seen to rebuild the arguments, so that the assumption is often wrong."""
+        """Whether a wrapper's own code rebuilds the arguments. They are then presumed to move until a call shows otherwise."""
         self._declared = {supplied} if isinstance(supplied, str) else set(supplied or ())
         accepted = self._accepted_by(function) if supplied is None else self._declared_by(function)
         self._signature, self._change = accepted.signature, accepted.change

@@ -242,6 +242,11 @@ def test_key_function_with_other_names_hides_no_argument(client: redis.Redis) ->
     assert function.key("u", 1) != function.key("v", 1)
 
 
+def test_key_function_may_leave_out_a_parameter_that_unread_code_supplies(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, key=lambda user, page=1: (user, page))(in_context(invoices))
+    assert ([function("u", 1), function("v", 1), function("u")], function.cache_stats().hits) == ([("u", 1), ("v", 1), ("u", 1)], 1)
+
+
 def test_equal_arguments_do_not_show_that_their_order_is_kept(client: redis.Redis) -> None:
     function = cached(client, ttl=60, ignore="db")(CHANGING["reordering"](history))
     assert [function(1, 1), function(2, 3), function(4, 3)] == [(1, 1), (2, 1), (4, 1)]
