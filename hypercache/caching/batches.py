@@ -88,7 +88,7 @@ class BatchCache(FunctionCache):
         ids = bound.arguments[self._ids]
         if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
             raise TypeError(f"{self._ids} must be a list of ids, not a {type(ids).__qualname__}")
-        return list(dict.fromkeys(ids)), _BatchCall(self, kind, args, kwargs, None, place)
+        return list(dict.fromkeys(ids)), _BatchCall(self, kind, args, kwargs, place)
 
     def keys_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Return the key of each distinct id."""

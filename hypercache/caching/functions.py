@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial, update_wrapper
 from time import monotonic
 from types import MethodType
@@ -56,7 +56,7 @@ class FunctionCall:
     kind: type[Transport]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
-    check: Check | None
+    check: Check | None = field(default=None, kw_only=True)
 
     @property
     def modifies_arguments(self) -> bool:
@@ -218,7 +218,7 @@ class FunctionCache:
         kwargs: dict[str, Any],
         check: Check | None = None,
     ) -> Any:
-        call = FunctionCall(self, type(transport), args, kwargs, check or self.check_of(args, kwargs))
+        call = FunctionCall(self, type(transport), args, kwargs, check=check or self.check_of(args, kwargs))
         item = Item(key, partial(self.keys.tags, args, kwargs))
         await Batch(transport, self._policy, call.compute, began, call=call).resolve([item], reply)
         return None if item.value is ABSENT else item.value

@@ -43,12 +43,12 @@ class Item:
     was_deleted: bool = False  # because its stored value could not be deserialized
     is_transient: bool = False  # its result must not be cached
     is_foreign: bool = False  # the tags of the value that was read last show that another function has stored it
-    is_unproven: bool = False  # the value that was read last does not show that decorators pass on calls like this one
-    is_assumed: bool = True  # the key is the first that was tried; see `_checks`
-    spares: dict[str, bytes] = field(default_factory=dict)  # the leases on the other keys that the result may belong under
     watch: Watch | None = None
     notice: bytes | None = None  # the notice of a failure when the call began to wait for another process
     subscribed_at: float = -math.inf
+    is_unproven: bool = False  # the value that was read last does not show that decorators pass on calls like this one
+    is_assumed: bool = True  # the key is the first that was tried; see `_checks`
+    spares: dict[str, bytes] = field(default_factory=dict)  # the leases on the other keys that the result may belong under
 
 
 Compute = Callable[[list[Item]], Awaitable[Sequence[Any]]]
