@@ -25,3 +25,4 @@ DOCTOR_DISK_FREE_SHARE: Final = 0.1
 # The rest is for connections, buffers, fragmentation and Python itself.
 DOCTOR_MAXMEMORY_SHARE: Final = 0.75
 DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0
+DOCTOR_PAUSE_MS: Final = 100

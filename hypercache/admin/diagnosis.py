@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.admin._limits import DOCTOR_DISK_FREE_SHARE, DOCTOR_EXPIRY_SECONDS, DOCTOR_MAXMEMORY_SHARE, HEALTH_EXPIRY_SECONDS
+from hypercache.admin._limits import (
+    DOCTOR_DISK_FREE_SHARE,
+    DOCTOR_EXPIRY_SECONDS,
+    DOCTOR_MAXMEMORY_SHARE,
+    DOCTOR_PAUSE_MS,
+    HEALTH_EXPIRY_SECONDS,
+)
 from hypercache.admin._losses import store_list
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
@@ -53,6 +59,21 @@ def _member_findings(member: dict[str, Any]) -> Iterator[Reason]:
     if member["report"]:
         yield from _resources(member_name(member), member["report"], holds_keys=member["type"] == "cache")
         yield from _security(member_name(member), member["report"])
+        yield from _pauses(member_name(member), member["report"].get("longest_pause"))
+
+
+def _pauses(name: str, pause: dict[str, Any] | None) -> Iterator[Reason]:
+    if pause is None or pause["ms"] < DOCTOR_PAUSE_MS:
+        return
+    text = "{name} paused for {ms:,} ms in {event}, {age_seconds} s ago, with {cpu_ms:,} ms of CPU time".format(name=name, **pause)
+    if 2 * pause["cpu_ms"] < pause["ms"]:
+        yield (
+            NOTICE,
+            text,
+            "it was mostly waiting: check the machine's load, CPU limit, swapping and disk, and any blocking plug-in",
+        )
+    else:
+        yield NOTICE, text, 'see "Pauses" in docs/guide/operating.md, and SLOWLOG GET for commands'
 
 
 def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator[Reason]:

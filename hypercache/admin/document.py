@@ -32,6 +32,8 @@ _TITLES: Final = {
         "node": Section((metrics.INFO, metrics.BOOT, metrics.RESTING)),
         "paths": Section((metrics.COMPILED,), "path,reason"),
         "plugins": metrics.PLUGINS,
+        "loop": metrics.LOOP,
+        "pauses": metrics.PAUSES,
     },
 }
 

@@ -188,6 +188,24 @@ PLUGINS: Final = Section(
     ),
     "plugin",
 )
+LOOP: Final = Section(
+    (
+        MetricSpec(
+            "seconds", "hypercache_loop_cycle_seconds", Kind.HISTOGRAM, "Duration of the work between two polls of the sockets."
+        ),
+    )
+)
+PAUSES: Final = Section(
+    (
+        MetricSpec("count", "hypercache_pauses", _COUNTER, "Cycles of the event loop of 10 ms or more, by their LATENCY event."),
+        MetricSpec("seconds", "hypercache_pause_seconds", _COUNTER, "Duration of those pauses."),
+        MetricSpec(
+            "cpu_seconds", "hypercache_pause_cpu_seconds", _COUNTER, "Their CPU time. It is lower if the machine is starved."
+        ),
+        MetricSpec("slowest_seconds", "hypercache_pause_slowest_seconds", _GAUGE, "Duration of the longest pause."),
+    ),
+    "event",
+)
 REPLICATION: Final = Section(
     (
         MetricSpec("hypercache_members", "hypercache_members", _GAUGE, "Members of the cluster, this node included."),
@@ -476,6 +494,8 @@ SECTIONS: Final = {
     "stores": STORES,
     "fill_leases": FILL_LEASES,
     "plugins": PLUGINS,
+    "loop": LOOP,
+    "pauses": PAUSES,
     "replication": REPLICATION,
     "raft": RAFT,
     "storage": STORAGE,

@@ -85,6 +85,9 @@ class NodeCollector(Collector):
 
 def _section_metrics(section: Section, stats: Mapping[str, Any]) -> Iterator[Metric]:
     for spec in section.metrics:
+        if spec.kind is Kind.HISTOGRAM:
+            yield HistogramMetricFamily(spec.name, spec.help, list(stats["within"].items()), stats[spec.key])
+            continue
         if not section.label:
             yield _family(spec, value=stats[spec.key])
             continue

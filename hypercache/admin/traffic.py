@@ -23,6 +23,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     hits: float = 0
     misses: float = 0
     durations: tuple[float, ...] = ()  # a histogram: bucket n ends at 4 ** n nanoseconds
+    errors: float = 0  # error replies; release 0.5.0 sends none
 
 
 class TrafficHistory:
@@ -55,6 +56,7 @@ class TrafficHistory:
             rate(after.hits, before.hits),
             rate(after.misses, before.misses),
             tuple(map(rate, after.durations, before.durations or [0] * len(after.durations))),
+            rate(after.errors, before.errors),
         )
         self._rates.extendleft([rates] * min(ended, TRAFFIC_INTERVALS_COUNT))
 
@@ -65,12 +67,13 @@ class TrafficHistory:
 
 
 def summarize(rates: Iterable[Traffic]) -> dict[str, Any]:
-    """Return the request rate, hit ratio and latency percentiles of the sum of ``rates``. Undefined values are None."""
+    """Return the request and error rates, hit ratio and latency percentiles of the sum of ``rates``. Undefined values are None."""
     rates = list(rates)
     hits, misses = sum(each.hits for each in rates), sum(each.misses for each in rates)
     durations = [sum(counts) for counts in zip(*(each.durations for each in rates if each.durations), strict=False)]
     return {
         "requests_per_second": round(sum(each.requests for each in rates), 1),
+        "errors_per_second": round(sum(each.errors for each in rates), 1),
         "hit_ratio": round(hits / (hits + misses), 4) if hits + misses else None,
         **{name: _percentile_ms(durations, share) for name, share in _PERCENTILES.items()},
     }

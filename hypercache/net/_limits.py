@@ -42,6 +42,13 @@ TRACE_SPANS_MAX_COUNT: Final = 2048
 TRACE_BATCH_MAX_COUNT: Final = 512
 TRACE_FLUSH_SECONDS: Final = 5.0
 
+# The event loop
+
+# A cycle of this length is a pause, which gets a name. It is also the interval between the samples of its stack.
+LOOP_PAUSE_SECONDS: Final = 0.01
+# A member reports its longest pause of this time.
+LOOP_PAUSE_KEPT_SECONDS: Final = 600.0
+
 # Start and shutdown
 
 # The event loop gives up after this many consecutive iterations that raise.

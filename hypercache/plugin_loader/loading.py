@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -74,6 +75,7 @@ class Plugins(msgspec.Struct, frozen=True):
     modules: dict[str, int] = {}  # the versions of `IModuleDeclaration` objects, by name
     converters: tuple[Any, ...] = ()  # `IRDBConverter` objects
     store_plugins: dict[str, Any] = {}  # `IStorePluginFactory` objects, by name
+    packages: frozenset[str] = frozenset()  # the modules in `hypercache.plugins` of `found`, and the packages of their code
 
     @property
     def capabilities(self) -> int:
@@ -115,6 +117,7 @@ def load_plugins(settings: PluginSettings) -> Plugins:
         modules=taken[IModuleDeclaration],
         converters=tuple(taken[IRDBConverter].values()),
         store_plugins=taken[IStorePluginFactory],
+        packages=frozenset(findings.packages),
     )
 
 
@@ -145,6 +148,7 @@ class _Findings:
         self.bundled: list[Plugin] = []
         self.failed: list[Plugin] = []
         self.disabled: list[Plugin] = []
+        self.packages: set[str] = set()
         self._disabled_names = disabled_names
 
     def add(self, module: PluginModule) -> None:
@@ -192,6 +196,14 @@ class _Findings:
                     self.failed.append(_described(module, name, interface, str(error)))
                 else:
                     self.found.append(_described(module, name, interface))
+                    self.packages |= _packages_of(module, candidate)
+
+
+def _packages_of(module: PluginModule, plugin: Any) -> set[str]:
+    """Return the names of a plug-in's module, and of the top-level packages that implement it."""
+    sources = (getattr(each, "__module__", None) for each in (plugin, getattr(plugin, "function", None)))
+    packages = {each.partition(".")[0] for each in sources if isinstance(each, str)}
+    return {module.name.removeprefix("hypercache.plugins."), *packages} - {"hypercache", "twisted", *sys.stdlib_module_names}
 
 
 def _candidates(namespace: dict[str, Any]) -> Iterator[tuple[str, Any, list[Any]]]:

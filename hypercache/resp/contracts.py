@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from hypercache.resp.definitions import MemberFacts, ShardingFacts, StoreFacts, StoreRequest
     from hypercache.resp.glob import Glob
     from hypercache.resp.session import Session
+    from hypercache.resp.stats.histogram import Durations
     from hypercache.resp.table import Command, Shares
     from hypercache.scripting.libraries import Library
     from hypercache.values.tags import TagCursor, Tagged
@@ -217,6 +218,16 @@ class StorePlugins(Protocol):
 
     def backlog_seconds(self) -> float:
         """Return the estimated time that the slowest subscription needs to catch up."""
+
+
+class LoopStats(Protocol):
+    """The cycles of the event loop. Implemented by `hypercache.net.reactor._loop_monitor.LoopMonitor`."""
+
+    def durations(self) -> Durations:
+        """Return their histogram."""
+
+    def clear(self) -> None:
+        """Forget them."""
 
 
 class Barrier(Protocol):

@@ -94,6 +94,8 @@ class Role(Service):
 
     def _has_started(self, _: None) -> None:
         self.admin.waits_for = ""
+        if isinstance(self._reactor, EpollReactor) and not self.admin.draining:
+            self._reactor.loop_monitor.start(self._context.plugins.packages)
         self.paths.log()
         if not self.admin.draining:
             self._readiness.start()

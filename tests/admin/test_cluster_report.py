@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 import pytest_twisted
 from click.testing import CliRunner
@@ -157,9 +158,10 @@ def test_lag_grows_only_while_earlier_changes_are_unacknowledged():
 def test_traffic_history_has_one_rate_per_interval():
     now, counters = 100.0, Traffic(durations=(0, 0, 0))
     history = TrafficHistory(lambda: counters, lambda: now)
-    now, counters = 102.0, Traffic(200, 30, 10, (0, 0, 200))
+    now, counters = 102.0, Traffic(200, 30, 10, (0, 0, 200), errors=6)
     assert summarize(history.latest(1) * 2)["requests_per_second"] == 200
     assert summarize(history.latest(1))["hit_ratio"] == 0.75
+    assert summarize([*history.latest(1), msgspec.convert([1, 1, 1, []], Traffic)])["errors_per_second"] == 3
     assert summarize(history.latest(1))["p50_ms"] == 10e-6
     now, counters = 106.0, Traffic(durations=(0, 0, 0))
     assert [each.requests for each in history.latest(9)] == [0, 0, 100]

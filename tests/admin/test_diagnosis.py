@@ -32,6 +32,15 @@ def findings(*members, **more):
     return [f"{severity}: {text}" for severity, text, _ in diagnose({"members": members, "replicas": 3, **more})]
 
 
+@pytest.mark.parametrize(("ms", "cpu_ms", "advice"), [(99, 99, []), (100, 50, ["see"]), (100, 49, ["it"])])
+def test_long_pause_is_told_from_a_starved_machine(ms, cpu_ms, advice):
+    paused = member(3)
+    paused["report"]["longest_pause"] = {"event": "snapshot", "ms": ms, "cpu_ms": cpu_ms, "age_seconds": 7}
+    found = list(diagnose({"members": [member(1), member(2), paused], "replicas": 3}))
+    assert [each.split()[0] for _, _, each in found] == advice
+    assert {each[:2] for each in found} <= {("notice", f"n3 paused for 100 ms in snapshot, 7 s ago, with {cpu_ms} ms of CPU time")}
+
+
 def test_sound_cluster_has_no_findings():
     assert findings(member(1), member(2), member(3, limits={"max_clients": 100})) == []
 

@@ -114,6 +114,7 @@ cdef struct Read:
 
 
 cdef class EventLoop
+cdef class CycleClock
 
 
 @cython.final
@@ -228,6 +229,7 @@ cdef class EventLoop:
 
     Attributes:
         is_busy: whether requests arrive often enough to wait for the next one.
+        cycles: times the work between two polls; None for no timing.
     """
 
     cdef int epoll
@@ -251,6 +253,7 @@ cdef class EventLoop:
     # `end_ns`: when this iteration ends.
     cdef int64_t busy_wait_ns, longest_ns, served_ns, end_ns
     cdef public bint is_busy
+    cdef public CycleClock cycles
     # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
     cdef dict changed
     cdef int64_t flushed_ns
@@ -349,7 +352,7 @@ cdef class EventLoop:
         self.end_ns = end
         self.fast_path_only = True
         self.has_pending_call = False
-        cdef int count = self.poll(events, end - began if waits else 0)
+        cdef int count = self.timed_poll(events, began, end - began if waits else 0)
         if waits and not count:
             self.is_busy = False
         while count > 0:
@@ -360,13 +363,14 @@ cdef class EventLoop:
             if self.changed and now >= self.flushed_ns + ITERATION_NS:
                 # One flush costs as much as many changes, so changes are batched for 1 ms.
                 self.flush_changes()
+                now = monotonic_ns()
             end = min(self.end_ns, began + ITERATION_NS) if self.has_pending_call else self.end_ns
             # Return to the reactor for its timers, its socket events and deferred work.
             if others or not self.fast_path_only or now >= end:
                 break
             if self.changed and self.is_busy and not self.has_pending_call:
                 self.arm_flush_timer()
-            count = self.poll(events, end - now)
+            count = self.timed_poll(events, now, end - now)
         if self.changed:
             self.flush_changes()
         return others or ()
@@ -502,6 +506,15 @@ cdef class EventLoop:
         self.replied.clear()
         self.buffered_size = 0
         return 0
+
+    cdef inline int timed_poll(self, epoll_event* events, int64_t now, int64_t max_ns) except -2:
+        """Like `poll`. It ends a cycle and begins the next."""
+        if self.cycles is None:
+            return self.poll(events, max_ns)
+        self.cycles.end_at(now)
+        cdef int count = self.poll(events, max_ns)
+        self.cycles.begin_at(monotonic_ns())
+        return count
 
     cdef int poll(self, epoll_event* events, int64_t max_ns) noexcept:
         """Poll for ready sockets, waiting briefly if requests are frequent. Return their number."""

@@ -5,9 +5,6 @@ from cpython.pythread cimport (
     WAIT_LOCK, PyThread_acquire_lock, PyThread_allocate_lock, PyThread_free_lock, PyThread_release_lock, PyThread_type_lock
 )
 
-cdef extern from "unistd.h" nogil:
-    ssize_t read_descriptor "read" (int fd, void* buffer, size_t size)
-
 
 cdef struct FrameQueue:
     FrameQueue* next

@@ -31,6 +31,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 from hypercache.core import COMPILED
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
+from hypercache.net.reactor._loop_monitor import LoopMonitor
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
@@ -109,6 +110,7 @@ class EpollReactor:
         began: the reactor time of construction.
         rest: the idle detector. Any read may end the idle state.
         event_loop: the compiled event loop, which serves the connections registered with it; None without the compiled core.
+        loop_monitor: times the cycles. They include the wrapped reactor's timers only if the process runs nothing but this role.
         on_failure: called if the loop fails permanently, before it closes all its sockets.
     """
 
@@ -127,6 +129,10 @@ class EpollReactor:
         self._internal = internal_readers(reactor) if alone else None
         self._is_shared = self._internal is None
         self.event_loop = compiled_event_loop(self._epoll.fileno(), alone=not self._is_shared)
+        self.loop_monitor = LoopMonitor()
+        self._cycles = self.loop_monitor.clock
+        if self.event_loop is not None:
+            self.event_loop.cycles = self._cycles
         self.on_failure: Listeners[[]] = Listeners()
         # Consecutive iterations that ended with an exception.
         self._failures = 0
@@ -149,6 +155,8 @@ class EpollReactor:
         if self._internal is not None:
             # Waking the wrapped reactor must also end an iteration of this loop.
             self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)  # type: ignore[attr-defined]
+            self._run_timers = reactor.runUntilCurrent  # type: ignore[attr-defined]
+            vars(reactor)["runUntilCurrent"] = self._run_timers_timed
         # Endpoints check which interfaces the reactor provides.
         directlyProvides(self, providedBy(reactor))
         reactor.addReader(self)
@@ -293,6 +301,9 @@ class EpollReactor:
         """Close all sockets, because the wrapped reactor is stopping or `doRead` has failed permanently."""
         if self._has_failed:
             self.on_failure()
+        self.loop_monitor.stop()
+        if self._internal is not None:
+            vars(self._reactor)["runUntilCurrent"] = self._run_timers
         for selectable in self.removeAll():
             _notify_lost(selectable, reason)
         with self._close_lock:
@@ -329,6 +340,16 @@ class EpollReactor:
             self._has_failed = False
         else:
             self._failures = 0
+        if self._internal is None:
+            self._cycles.end()
+
+    def _run_timers_timed(self) -> None:
+        """Run the wrapped reactor's timers. They are the last work before its poll, so they continue the cycle of `doRead`."""
+        self._cycles.begin()
+        try:
+            self._run_timers()
+        finally:
+            self._cycles.end()
 
     def _iterate(self) -> None:
         """Run one iteration, and more while requests keep coming and the wrapped reactor has no work."""
@@ -387,6 +408,7 @@ class EpollReactor:
     def _serve(self, seconds: float) -> None:
         self._closed.clear()
         if self.event_loop is None:
+            self._cycles.begin()
             events = self._epoll.poll(0, EVENTS_PER_ITERATION)
         elif seconds:
             events = self.event_loop.serve(seconds, waits=True)

@@ -549,7 +549,8 @@ class ClientFactory(Factory):
     def sample_rates(self) -> None:
         """Sample the command and byte counters for the instantaneous rates."""
         server = self.server
-        server.stats.rates.sample(int(self.wall() * 1000), server.stats.commands_processed, self.bytes_in, self.bytes_out)
+        counts = server.stats.commands_processed, self.bytes_in, self.bytes_out, *server.stats.cycles()
+        server.stats.rates.sample(int(self.wall() * 1000), *counts)
 
     def __iter__(self) -> Iterator[ClientProtocol]:
         clients = list(self.clients.values())

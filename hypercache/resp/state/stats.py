@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.resp.context import ServerContext
+    from hypercache.resp.contracts import LoopStats
     from hypercache.resp.table import Command
 
 _KINDS_MAX_COUNT: Final = 128
@@ -30,10 +31,16 @@ class ServerStats:
         self.protocol_errors = 0
         self.throttled_writes = 0  # the times that a write has waited for `hypercache.resp.contracts.Throttle`
         self.processed = 0  # commands run, excluding those that the compiled engines have not reported yet
-        self.rates = Rates("commands", "input", "output")  # recent per-second rates
+        self.rates = Rates("commands", "input", "output", "cycles", "cycle_ns")  # recent per-second rates
+        self.loop: LoopStats | None = None  # None without a real event loop
         # Key density estimated by the last SCAN in a cluster, by store name and client kind. For cluster clients (True) it covers
         # only this node's keys.
         self.keys_per_slot: dict[tuple[str, bool], float] = {}
+
+    def cycles(self) -> tuple[int, int]:
+        """Return the number of the event loop's cycles, and their duration in nanoseconds."""
+        durations = None if self.loop is None else self.loop.durations()
+        return (0, 0) if durations is None else (sum(durations.counts), durations.total_ns)
 
     def count_error(self, entry: Command, reply: bytes | None = None) -> None:
         """Count a failed command. ``reply`` defaults to `last_error`."""

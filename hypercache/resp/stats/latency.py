@@ -18,24 +18,30 @@ _GROUP: Final = "server"
 _BAR_WIDTH: Final = 56
 _SAMPLES_COUNT: Final = 160
 """Samples kept per event, as in Redis."""
+_COMMAND_EVENTS: Final = frozenset(("command", "fast-command"))
+_MAY_BE_COMMAND: Final = frozenset(("command", "script", "event-loop"))
 
 
 class Latencies:
-    """Latency spikes by event: ``expire-cycle``, ``fast-command`` (commands flagged as fast) and ``command`` (all others)."""
+    """Latency spikes by event: ``fast-command`` (commands flagged as fast), ``command`` (all others), and the names of pauses."""
 
     def __init__(self) -> None:
         self.threshold_ms = 0  # minimum duration to record; 0 disables the monitor
         # Samples by event: Unix time in seconds, and the longest duration in that second in milliseconds.
         self.events: dict[str, deque[tuple[int, int]]] = {}
         self._max_ms: dict[str, int] = {}
+        self.cpu_ms: dict[str, int] = {}  # the CPU time of each event's longest sample, if it is known
 
-    def note(self, event: str, now_s: int, took_ms: int) -> None:
+    def note(self, event: str, now_s: int, took_ms: int, cpu_ms: int | None = None) -> None:
         """Record a latency spike."""
+        if took_ms >= self._max_ms.get(event, 0):
+            self._max_ms[event] = took_ms
+            self.cpu_ms.pop(event, None)
+            self.cpu_ms |= {} if cpu_ms is None else {event: cpu_ms}
         samples = self.events.setdefault(event, deque(maxlen=_SAMPLES_COUNT))
         if samples and samples[-1][0] == now_s:
             took_ms = max(took_ms, samples.pop()[1])
         samples.append((now_s, took_ms))
-        self._max_ms[event] = max(took_ms, self._max_ms.get(event, 0))
 
     def sample(self, event: str, now_ms: int, seconds: float) -> None:
         """Record an internal task's duration if it reaches the threshold."""
@@ -43,13 +49,31 @@ class Latencies:
         if 0 < self.threshold_ms <= took_ms:
             self.note(event, now_ms // 1000, took_ms)
 
+    def note_pause(self, event: str, now_ms: int, seconds: float, cpu_seconds: float) -> None:
+        """Record a pause of the event loop if it reaches the threshold, unless a slow command has reported most of it."""
+        took_ms = int(seconds * 1000)
+        if not 0 < self.threshold_ms <= took_ms:
+            return
+        for name in _COMMAND_EVENTS.intersection(self.events) if event in _MAY_BE_COMMAND else ():
+            at_s, reported_ms = self.events[name][-1]
+            # A command's sample has the time at which it began.
+            if at_s >= (now_ms - took_ms) // 1000 - 1 and took_ms <= 2 * reported_ms and reported_ms <= took_ms:
+                if reported_ms == self._max_ms[name]:
+                    self.cpu_ms[name] = min(reported_ms, int(cpu_seconds * 1000))
+                return
+        self.note(event, now_ms // 1000, took_ms, int(cpu_seconds * 1000))
+
     def latest(self) -> list[tuple[str, int, int, int]]:
         """Return each event's name, latest time, latest duration and all-time maximum."""
         return [(event, *samples[-1], self._max_ms[event]) for event, samples in self.events.items()]
 
     def forget(self, events: Iterable[str]) -> int:
         """Remove events and return how many existed."""
-        return sum(self.events.pop(event, None) is not None for event in events)
+        known = self.events.keys() & set(events)
+        for event in known:
+            del self.events[event], self._max_ms[event]
+            self.cpu_ms.pop(event, None)
+        return len(known)
 
 
 def _latency(
@@ -116,10 +140,11 @@ def latency_doctor(session: Session, args: list[bytes]) -> bytes:
         report = 'Latency monitoring is off. Enable it with "CONFIG SET latency-monitor-threshold <milliseconds>".\n'
     else:
         report = "".join(
-            f"{event}: {len(latencies.events[event])} samples, the last {took} ms, the longest {max_ms} ms.\n"
+            f"{event}: {len(latencies.events[event])} samples, the last {took} ms, the longest {max_ms} ms"
+            + (f" with {latencies.cpu_ms[event]} ms of CPU time.\n" if event in latencies.cpu_ms else ".\n")
             for event, _, took, max_ms in latencies.latest()
         )
-        report = report or f"No command has taken {latencies.threshold_ms} ms.\n"
+        report = report or f"Nothing has taken {latencies.threshold_ms} ms.\n"
     return verbatim(session.resp, f"{report}See SLOWLOG GET for slow commands, and /metrics on the admin port for all latencies.\n")
 
 

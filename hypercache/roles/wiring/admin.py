@@ -28,7 +28,7 @@ from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.settings.exposure import unprotected_ports
 from hypercache.roles.wiring.dashboard import access_policy, data_queries
 from hypercache.roles.wiring.imports import import_reports
-from hypercache.roles.wiring.stats import resident_bytes, traffic_counters
+from hypercache.roles.wiring.stats import longest_pause, loop_stats, resident_bytes, traffic_counters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -138,6 +138,7 @@ class AdminWiring:
         if self._remote_port is not None:
             expiry |= self._remote_port.expiry_dates()
         return self._role_stats() | {
+            **loop_stats(self._context.reactor),
             "cluster": self._cluster_stats(),
             "memory": self._memory_stats(),
             "expiry": {credential: {"expires_at": int(seconds)} for credential, seconds in expiry.items()},
@@ -185,6 +186,7 @@ class AdminWiring:
             "disk": disk_space(settings.node.data_dir),
             "keys": sum(store["keys"] for store in stats.get("stores", {}).values()),
             "traffic": summarize(self.history.latest(1)),
+            "longest_pause": longest_pause(self._context.reactor),
             **{name: stats[name] for name in _REPORTED_SECTIONS if name in stats},
             "plan": (self._status() or {}).get("plan"),
             "clock_ms": int(time.time() * 1000),

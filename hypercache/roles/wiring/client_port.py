@@ -17,6 +17,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.peers.function_handler import FunctionHandler
+from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.plugin_loader.commands import checked_command
@@ -108,6 +109,10 @@ def make_server(
         },
         **services,
     )
+    server.stats.loop = loop = loop_monitor_of(reactor)
+    if loop is not None:
+        note = server.monitor.latencies.note_pause
+        loop.paused.subscribe(lambda pause: note(pause.name, int(context.wall() * 1000), pause.seconds, pause.cpu_seconds))
     _configure(server, settings)
     server.config.modules = context.plugins.modules
     server.config.converters = Converters(context.plugins.converters)

@@ -6,6 +6,7 @@ import os
 import platform
 import resource
 import sys
+import time
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,7 @@ from hypercache.admin.traffic import Traffic
 from hypercache.cluster.control.raft_stats import raft_metrics
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.metrics import links_by_state
+from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.replication.lag import LagMonitor
 from hypercache.resp.commands.server.info import human
@@ -142,7 +144,27 @@ def traffic_counters(server: ServerContext) -> Traffic:
     for_peers = Durations().counts if server.core is None else server.core.peer_durations()
     durations = tuple(sum(entry.durations.counts[bucket] for entry in entries) - count for bucket, count in enumerate(for_peers))
     hits, misses = sum(store.hits for store in stores), sum(store.misses for store in stores)
-    return Traffic(sum(entry.calls for entry in entries) - sum(for_peers), hits, misses, durations)
+    return Traffic(sum(entry.calls for entry in entries) - sum(for_peers), hits, misses, durations, server.stats.error_replies)
+
+
+def loop_stats(clock: object) -> dict[str, Any]:
+    """Return the sections of /stats about a reactor's event loop."""
+    if (loop := loop_monitor_of(clock)) is None:
+        return {}
+    cycles = loop.durations()
+    return {"loop": {"seconds": cycles.total_ns / 1e9, "within": cycles.within()}, "pauses": loop.pause_stats()}
+
+
+def longest_pause(clock: object) -> dict[str, Any] | None:
+    """Return the longest recent pause of a reactor's event loop, for a member's report."""
+    if (loop := loop_monitor_of(clock)) is None or (pause := loop.longest_pause()) is None:
+        return None
+    return {
+        "event": pause.name,
+        "ms": round(pause.seconds * 1000),
+        "cpu_ms": round(pause.cpu_seconds * 1000),
+        "age_seconds": int(time.monotonic() - pause.ended_at),
+    }
 
 
 def identity_stats(name: str, identity: Identity) -> Mapping[str, Any]:

@@ -5,6 +5,7 @@ import re
 import hiredis
 import pytest
 
+from hypercache.resp.stats.latency import Latencies
 from tests.resp.exchange import EngineClient, request
 
 
@@ -70,6 +71,26 @@ def test_a_monitor_sees_the_commands_of_others_and_no_password(client):
     client.run("get", "key")
     assert not client.seen
     assert not client.server.core or not client.server.core.paused
+
+
+def test_latency_reset_forgets_the_maximum() -> None:
+    latencies = Latencies()
+    latencies.note("command", 1, 500, 400)
+    assert latencies.forget(["command", "command", "other"]) == 1
+    latencies.note("command", 2, 20)
+    assert (latencies.latest(), latencies.cpu_ms) == ([("command", 2, 20, 20)], {})
+
+
+def test_pause_is_an_event_unless_a_slow_command_has_reported_it() -> None:
+    latencies = Latencies()
+    latencies.note_pause("snapshot", 1000, 0.5, 0.5)
+    latencies.threshold_ms = 25
+    latencies.note_pause("snapshot", 1000, 0.024, 0.02)
+    latencies.note("fast-command", 1, 60)
+    for event, now_ms in (("command", 1070), ("repair", 1200), ("event-loop", 9000)):
+        latencies.note_pause(event, now_ms, 0.0625, 0.03125)
+    assert latencies.latest() == [("fast-command", 1, 60, 60), ("repair", 1, 62, 62), ("event-loop", 9, 62, 62)]
+    assert latencies.cpu_ms == {"fast-command": 31, "repair": 31, "event-loop": 31}
 
 
 def test_latency_records_one_sample_per_second_above_the_threshold() -> None:

@@ -46,6 +46,15 @@ function memoryCell(used, { report }) {
   return limit ? [bytes(used), muted(` of ${bytes(limit)}`), bar(used / limit, "below")] : bytes(used);
 }
 
+const longestPause = (member) =>
+  [member, ...member.workers].map((each) => each.report?.longest_pause).filter(Boolean).sort((a, b) => b.ms - a.ms)[0];
+
+function pauseCell(ms, member) {
+  const pause = longestPause(member);
+  if (!pause) return latency(ms);
+  return html("span", { title: `${duration(pause.age_seconds)} ago, with ${latency(pause.cpu_ms)} of CPU time` }, latency(ms), muted(` ${pause.event}`));
+}
+
 function roleCell(role, { workers }) {
   if (!workers.length) return role === "leader" ? badge("Leader", "info") : capitalized(role);
   const [up, all] = [workers.filter(isUp).length, `${workers.length} ${workers.length === 1 ? "worker" : "workers"}`];
@@ -74,6 +83,7 @@ const memberTable = () =>
       numberColumn("Memory", (member) => member.report?.memory.used, memoryCell),
       numberColumn("Resident", (member) => member.total((report) => report.memory.rss), bytes),
       numberColumn("Lag", (member) => member.lag_seconds, duration),
+      numberColumn("Longest pause", (member) => longestPause(member)?.ms, pauseCell),
     ],
   });
 

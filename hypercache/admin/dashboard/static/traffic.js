@@ -29,9 +29,10 @@ export function trafficCharts() {
     chart({ title: "Requests per second", series: [["all members", "requests_per_second"]], format: count, axisFormat: compact, least: 4 }),
     chart({ title: "Latency", series: [["p50", "p50_ms"], ["p90", "p90_ms"], ["p99", "p99_ms"]], format: latency, least: 0.02 }),
     chart({ title: "Hit ratio", series: [["all stores", "hit_ratio"]], format: percent, least: 1 }),
+    chart({ title: "Errors per second", series: [["all members", "errors_per_second"]], format: count, axisFormat: compact, least: 4 }),
   ];
   return {
-    element: html("div", { class: "thirds" }, charts.map((each) => each.element)),
+    element: html("div", { class: "halves" }, charts.map((each) => each.element)),
     /** Updates the charts, and returns the latest point. */
     async refresh() {
       const points = await fetchHistory();

@@ -153,9 +153,22 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         **({} if server.local.fill_leases is None else server.local.fill_leases.stats()),
         "total_error_replies": server.stats.error_replies,
         **{f"acl_access_denied_{short}": server.users.denials.counts[reason] for short, reason in _DENIED.items()},
+        **_event_loop(server),
         "protocol_errors": server.stats.protocol_errors,
         "total_throttled_writes": server.stats.throttled_writes,
         "plugin_backlog_seconds": f"{0 if plugins is None else plugins.backlog_seconds():.3f}",
+    }
+
+
+def _event_loop(server: ServerContext) -> Mapping[str, int]:
+    """Return the fields of Valkey about the event loop. Durations are in microseconds."""
+    (cycles, total_ns), rates = server.stats.cycles(), server.stats.rates
+    return {
+        "eventloop_cycles": cycles,
+        "eventloop_duration_sum": total_ns // 1000,
+        "eventloop_duration_cmd_sum": sum(entry.durations.total_ns for entry in server.table.called()) // 1000,
+        "instantaneous_eventloop_cycles_per_sec": round(rates.of("cycles")),
+        "instantaneous_eventloop_duration_usec": round(rates.of("cycle_ns") / (rates.of("cycles") or 1) / 1000),
     }
 
 

@@ -120,6 +120,8 @@ def config_resetstat(session: Session, args: list[bytes]) -> bytes:
     ) = 0
     server.stats.throttled_writes = 0
     server.stats.errors.clear()
+    if server.stats.loop is not None:
+        server.stats.loop.clear()
     server.users.denials.counts.clear()
     server.clients.reset_counters()
     server.keyspace.defragmenter.reset_counters()

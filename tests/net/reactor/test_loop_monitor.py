@@ -1,0 +1,108 @@
+"""The event loop's cycles are timed, and its pauses are named by the work that causes them."""
+
+import gc
+import importlib.util
+import sys
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from hypercache.core import COMPILED
+from hypercache.net.reactor import _cycle_clock, _loop_monitor
+from hypercache.net.reactor._loop_monitor import LoopMonitor
+from hypercache.net.reactor._work_names import WORK, work_name
+from tests.conftest import PATIENCE_SECONDS
+
+GUIDE = Path(__file__).parents[3] / "docs/guide/operating.md"
+
+
+@pytest.fixture(params=sorted({False, COMPILED}), ids=lambda is_compiled: "compiled" if is_compiled else "python")
+def monitor(request, monkeypatch):
+    monkeypatch.setattr(_cycle_clock, "COMPILED", request.param)
+    found = LoopMonitor()
+    found.start({"greeter"})
+    yield found
+    found.stop()
+
+
+def hold(monitor, module, step, samples=3):
+    """Run one cycle in which the code of a module repeats a step, until it has been sampled."""
+    end = time.monotonic() + PATIENCE_SECONDS
+    names = {"__name__": module, "step": step, "is_due": lambda: len(monitor._samples) < samples and time.monotonic() < end}
+    monitor.clock.begin()
+    exec("while is_due(): step()", names)
+    monitor.clock.end()
+
+
+def test_pause_has_the_name_of_its_work_and_its_cpu_time(monitor):
+    pauses = []
+    monitor.paused.subscribe(pauses.append)
+    hold(monitor, "hypercache.persistence.stores.saver", lambda: time.sleep(0.02))
+    hold(monitor, "greeter.commands", lambda: sum(range(1_000_000)))
+    blocked, busy = pauses
+    assert (blocked.name, busy.name) == ("snapshot", "plugin-greeter")
+    assert 2 * blocked.cpu_seconds < min(busy.cpu_seconds, blocked.seconds)
+    assert monitor.pause_stats()["snapshot"] == {
+        "count": 1,
+        "seconds": blocked.seconds,
+        "cpu_seconds": blocked.cpu_seconds,
+        "slowest_seconds": blocked.seconds,
+    }
+    assert sum(monitor.durations().counts[12:]) == 2
+    assert monitor.durations().total_ns == pytest.approx((blocked.seconds + busy.seconds) * 1e9)
+    monitor.clear()
+    assert (monitor.pause_stats(), monitor.longest_pause(), sum(monitor.durations().counts)) == ({}, None, 0)
+
+
+@pytest.mark.medium
+def test_garbage_collection_is_not_blamed_on_the_code_that_allocates(monitor):
+    objects = [[] for _ in range(1_000_000)]
+    hold(monitor, "hypercache.admin.http", gc.collect, samples=5)
+    assert (monitor.longest_pause().name, len(objects)) == ("garbage-collection", 1_000_000)
+
+
+def test_time_between_cycles_does_not_count(monitor):
+    monitor.clock.end()
+    for _ in range(3):
+        monitor.clock.begin()
+        began = monitor.clock.began_ns
+        monitor.clock.begin()
+        assert monitor.clock.began_ns == began
+        monitor.clock.end()
+    assert (sum(monitor.durations().counts), monitor.clock.began_ns) == (3, 0)
+
+
+def test_longest_pause_is_that_of_the_last_ten_minutes(monitor, monkeypatch):
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now, monotonic_ns=lambda: clock.now * 10**9)
+    monkeypatch.setattr(_loop_monitor, "time", clock)
+    for clock.now, seconds in ((0, 1), (100, 5), (200, 2), (300, 3), (400, 1)):
+        monitor.clock.on_pause(seconds * 10**9, 0)
+    longest = []
+    for clock.now in (699, 701, 901, 1001):
+        longest.append(getattr(monitor.longest_pause(), "seconds", None))
+    assert longest == [5, 3, 1, None]
+
+
+@pytest.mark.parametrize(
+    ("modules", "name"),
+    [
+        ("twisted.internet.base", "event-loop"),
+        ("hypercache.replication.sync.job hypercache.store.store hypercache.values.rdb", "repair"),
+        ("hypercache.resp.execution.call hypercache.store.eviction", "eviction-cycle"),
+        ("hypercache.replication.sync.handover", "handover"),
+        ("hypercache.resp.execution.call hypercache.plugins.greeter hypercache.store.eviction", "plugin-greeter"),
+    ],
+)
+def test_work_is_named_by_a_plug_in_or_else_by_the_innermost_module(modules, name):
+    frame = None
+    for module in modules.split():
+        frame = SimpleNamespace(f_globals={"__name__": module}, f_back=frame)
+    assert work_name(frame, {"greeter"}) == name
+
+
+def test_names_have_modules_that_exist_and_are_in_the_guide():
+    modules = [f"hypercache.{module}" for each in WORK.values() for module in each.split()]
+    assert [each for each in modules if each not in sys.modules and importlib.util.find_spec(each) is None] == []
+    assert [name for name in WORK if f"`{name}`" not in GUIDE.read_text()] == []
