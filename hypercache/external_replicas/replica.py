@@ -73,7 +73,7 @@ class Replica(OutputProducer):
         handshake: Handshake,
         replication_id: str,
         *,
-        former_id: str,
+        former_id: str = "",
         settings: Settings,
         rng: random.Random,
         now: Callable[[], float],

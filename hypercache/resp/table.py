@@ -243,9 +243,9 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
     timeout: float = 0.0
     is_async: bool = False
     may_publish: bool = False  # whether it may publish a message on the node to which it is forwarded
-    may_write: bool = False
     takes_data: bool = False  # whether it may remove data that blocked clients wait for
     adapt_reply: Callable[[Session, bytes], bytes] | None = None
+    may_write: bool = False
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.

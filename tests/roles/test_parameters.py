@@ -26,7 +26,7 @@ def parameters() -> Parameters:
     users = SimpleNamespace(denials=None)
     server: Any = SimpleNamespace(
         password=b"",
-        admission=SimpleNamespace(write_watch=WriteWatch(None)),
+        admission=SimpleNamespace(write_watch=WriteWatch(None, None)),
         packing=Packing(),
         monitor=monitor,
         config=SimpleNamespace(events=None),
