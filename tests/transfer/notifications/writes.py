@@ -67,6 +67,9 @@ def writing(ports, seed=1, pause_seconds=0.005):
                     with contextlib.suppress(redis.ResponseError, redis.ConnectionError):
                         if len(ports) == 1:
                             client.execute_command("SELECT", rng.choice(DATABASES))
+                        elif command[0] == "MSETEX":
+                            # Valkey 9.1 does not redirect it, and later aborts if it imports the slot of such a key.
+                            client.execute_command("EXISTS", command[2])
                         client.execute_command(*command)
                 done.append(None)
             time.sleep(pause_seconds)
