@@ -85,7 +85,7 @@ class WorkerTotals:
 
     def reset(self) -> None:
         """Drop the counters of exited processes that CONFIG RESETSTAT covers."""
-        for name in ("clients", "commands"):
+        for name in ("clients", "commands", "loop", "pauses"):
             self._exited.pop(name, None)
 
     def _keep_counters(self, worker: WorkerProcess, reason: str) -> None:

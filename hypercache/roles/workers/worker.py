@@ -16,7 +16,7 @@ from hypercache.resp.replies import error
 from hypercache.resp.session import internal_session
 from hypercache.roles.ordered_services import Step
 from hypercache.roles.proxy import ProxyService
-from hypercache.roles.wiring.stats import resident_bytes
+from hypercache.roles.wiring.stats import loop_stats, resident_bytes
 from hypercache.roles.workers.assignment import Assignment, from_text, worker_settings
 from hypercache.roles.workers.channel import Channel
 from hypercache.roles.workers.connections import ReceivingPort, address_of, serve_socket
@@ -83,7 +83,7 @@ class WorkerService(ProxyService):
 
     def report(self) -> dict[str, Any]:
         """Return the worker's condition and statistics."""
-        stats = self._stats()
+        stats = self._stats() | loop_stats(self._reactor)
         return {
             "has_started": not self.admin.waits_for,
             "accepts": self._accepts and not self.admin.draining,

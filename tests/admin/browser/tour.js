@@ -110,6 +110,8 @@ async function migration(page, { rows, verdict, press, inspect }) {
   await rows("Members", /proxy-1.*Proxy 2 workers/).waitFor();
   assert.equal(await rows("Members").count(), 2);
   assert.match(await page.locator(".figures").innerText(), /Members up\s+2 of 2.*Resident\s+\d+ MiB/s);
+  await page.getByRole("heading", { name: "Errors per second" }).waitFor();
+  await page.getByText(/pause .*in the last 10 minutes/).waitFor();
   await page.getByText(/^Feature level \d+$/).waitFor();
   assert.equal(await page.getByRole("heading", { name: "Imports" }).count(), 0);
 

@@ -46,13 +46,12 @@ function memoryCell(used, { report }) {
   return limit ? [bytes(used), muted(` of ${bytes(limit)}`), bar(used / limit, "below")] : bytes(used);
 }
 
-const longestPause = (member) =>
-  [member, ...member.workers].map((each) => each.report?.longest_pause).filter(Boolean).sort((a, b) => b.ms - a.ms)[0];
-
-function pauseCell(ms, member) {
-  const pause = longestPause(member);
-  if (!pause) return latency(ms);
-  return html("span", { title: `${duration(pause.age_seconds)} ago, with ${latency(pause.cpu_ms)} of CPU time` }, latency(ms), muted(` ${pause.event}`));
+function pauseText({ members }) {
+  const paused = members.filter((member) => member.report?.longest_pause);
+  const [worst] = paused.sort((a, b) => b.report.longest_pause.ms - a.report.longest_pause.ms);
+  if (!worst) return "No pause of 10 ms in the last 10 minutes.";
+  const { ms, cpu_ms, event, age_seconds } = worst.report.longest_pause;
+  return `Longest pause in the last 10 minutes: ${latency(ms)} in ${event} on ${nameOf(worst)}, ${duration(age_seconds)} ago, with ${latency(cpu_ms)} of CPU time.`;
 }
 
 function roleCell(role, { workers }) {
@@ -83,7 +82,6 @@ const memberTable = () =>
       numberColumn("Memory", (member) => member.report?.memory.used, memoryCell),
       numberColumn("Resident", (member) => member.total((report) => report.memory.rss), bytes),
       numberColumn("Lag", (member) => member.lag_seconds, duration),
-      numberColumn("Longest pause", (member) => longestPause(member)?.ms, pauseCell),
     ],
   });
 
@@ -97,7 +95,7 @@ export function overviewPage() {
   const health = html("div");
   const figures = html("dl", { class: "figures" });
   const [traffic, members, ring, events] = [trafficCharts(), memberTable(), ringCard(), eventTable()];
-  const [level, heldBack] = [html("span", { class: "muted" }), html("p", { class: "note" })];
+  const [level, pause, heldBack] = [html("span", { class: "muted" }), html("p", { class: "note" }), html("p", { class: "note" })];
   const occasional = [rebalancingCard(), importsCard(), externalReplicasCard(), remotesCard()];
   let latest = {};
   return {
@@ -105,13 +103,14 @@ export function overviewPage() {
       html("section", { class: "card" }, health, figures),
       ...occasional.map((each) => each.element),
       traffic.element,
-      card("Members", level, members.element, heldBack),
+      card("Members", level, members.element, pause, heldBack),
       html("div", { class: "split" }, ring.element, card("Recent events", html("a", { href: "#events" }, "All events"), events.element)),
     ],
     async refresh(cluster) {
       update(health, healthBanner(cluster.health));
       update(figures, headlineFigures(cluster, latest));
       update(level, `Feature level ${cluster.feature_level}`);
+      update(pause, pauseText(cluster));
       update(heldBack, heldBackText(cluster));
       members.show(mainMembers(cluster).map((member) => ({ ...member, shownRole: roleOf(cluster, member) })));
       ring.show(cluster);
