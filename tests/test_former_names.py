@@ -258,7 +258,7 @@ def test_stale_writes_work_without_the_records_of_failovers():
 
 
 def test_unit_without_a_request_number_follows_all_records():
-    stream = InboundStream(SimpleNamespace(backlog_bytes=0), 1)
+    stream = InboundStream(SimpleNamespace(backlog_bytes=0, torn_changes=0), 1)
     stream.applied_records(1, 99)
     stream.applied_parts(UnitHead(5, 0, 0, 0), 1, [])
     assert (stream.position, stream.torn) == (5, False)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.raft_stores.stores import RefusingLog
+    from hypercache.replication._copies.copies import Copies
     from hypercache.replication.quorum.feed import QuorumFeed
     from hypercache.replication.quorum.guard import QuorumGuard
     from hypercache.replication.quorum.handlers import WriteHandler
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream.feed import Sent
     from hypercache.replication.stream.handler import ReplicateHandler
-    from hypercache.replication.stream.inbound import InboundStream
+    from hypercache.replication.stream.inbound import InboundStream, InboundStreams
     from hypercache.replication.stream.peer_feed import PeerFeed
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.replication.stream.unit_feed import UnitFeed
@@ -147,6 +148,8 @@ if TYPE_CHECKING:
     client_protocol: list[contracts.ClientProtocolLike] = [cast("ClientProtocol", ...)]
     ring: list[contracts.RingLike] = [cast("RingView", ...)]
     handover: list[contracts.HandoverLike] = [cast("SyncGroups", ...), cast("_ChangeToken", ...)]
+    inbound_streams: list[contracts.InboundStreamsLike] = [cast("InboundStreams", ...)]
+    copies: list[contracts.CopiesLike] = [cast("Copies", ...)]
     router: list[contracts.RouterLike[Store, Session, Command]] = [cast("Router", ...), cast("ProxyRouter", ...)]
     forwarding: list[contracts.ForwardingLike[Session]] = [cast("Forwarding", ...), cast("ProxyForwarding", ...)]
     bundles: list[contracts.BundlesLike[Session, Command, Message]] = [cast("Bundles", ...)]

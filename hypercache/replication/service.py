@@ -227,7 +227,10 @@ class Replication:
         self.replicator.poke()
 
     def is_consistent_with(self, primary: int) -> bool:
-        """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
+        """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads.
+
+        The compiled core caches the results. It notices a change of the ring, `Copies.is_settled` or `InboundStreams.torn_changes`.
+        """
         committed = self.replicator.ring.committed
         # A primary that may not serve now may have been replaced, or may still be waiting for changes.
         is_in_sync = committed.own_id in committed.live and self.copies.is_settled

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.core.contracts import CopiesLike, InboundStreamsLike
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.replication.quorum.manager import QuorumStores
@@ -90,6 +91,7 @@ class Router:
         handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
         quorum: this node's manager of quorum stores; None if there are never any.
         grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
+        consistency_inputs: the state that ``is_consistent_with`` reads besides the ring; None if it reads nothing else.
 
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
@@ -117,6 +119,7 @@ class Router:
         may_be_outdated: Callable[[], bool] = bool,
         is_consistent_with: Callable[[int], bool] = lambda _: True,
         grace_period: Callable[[], float] = float,
+        consistency_inputs: tuple[InboundStreamsLike, CopiesLike] | None = None,
     ) -> None:
         self._ring = ring
         self.grace_period = grace_period
@@ -126,6 +129,7 @@ class Router:
         self._may_be_outdated = may_be_outdated
         # Returns whether the local copy of a primary's slots has only complete transactions.
         self._is_consistent_with = is_consistent_with
+        self.consistency_inputs = consistency_inputs
         self._quorum = quorum
         self._handover = handover
         self._seen_waiting: object = None
@@ -145,6 +149,9 @@ class Router:
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
+        # The results of `replica_slots` by store and replica count, and the values of their inputs.
+        self._replica_slots: dict[tuple[str, int], bytes | None] = {}
+        self._replica_inputs: object = None
         self._retries = RetryQueue(clock)
 
     @property
@@ -218,6 +225,25 @@ class Router:
         """The inputs of `owned` for `async` stores. Its result is unchanged while their ``view`` and ``waiting`` are."""
         return self._ring, self._handover
 
+    def replica_slots(self, store: Store) -> bytes | None:
+        """Return a slot map with 1 for the store's slots that a READONLY client may read here; None if there are none.
+
+        This is `_may_read_here` for the compiled core. It is unchanged while the ring, `halted` and `consistency_inputs` are.
+        """
+        ring, inputs = self._ring, self.consistency_inputs
+        if store.level != ASYNC or self.relays or self.halted or not ring.view.live:
+            return None
+        current = ring.view, inputs and (inputs[0].torn_changes, inputs[1].is_settled)
+        if current != self._replica_inputs:
+            self._replica_inputs, self._replica_slots = current, {}
+        key = store.name, self.count_of(store)
+        if key not in self._replica_slots:
+            committed = ring.committed.of(store.name)
+            primaries = set(filter(self._is_consistent_with, set(committed.acting(committed.table.length))))
+            slots = ring.view.of(store.name).has(self.count_of(store)) & committed.served_by(primaries)
+            self._replica_slots[key] = slots.to_bytes(SLOTS) if slots else None
+        return self._replica_slots[key]
+
     def _quorum_of(self, store: Store) -> QuorumStore | None:
         """Return the quorum state of a store; None if it has another consistency level."""
         return self._quorum.of(store) if self._quorum is not None and store.level != ASYNC else None
@@ -287,14 +313,14 @@ class Router:
             return ()
         if self._redirects(session) or session.import_source or self.waiting_of(store) is not None:
             return ()
-        if session.forwarded or session.readonly or session.trace is not None or session.reply_mode != REPLY_ON:
+        if self.halted or session.forwarded or session.trace is not None or session.reply_mode != REPLY_ON:
             return ()
         return () if session.server.scheduler.suspended or session.tracking is not None else self.primaries(store)
 
     def guarded_fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Like `fast_path_primaries` for a store with a reply barrier, valid only now. All are 0 if bundling is unsafe."""
         store: Any = session.store
-        if self.halted or session.readonly or session.tracking is not None:
+        if self.halted or session.tracking is not None:
             return ()
         if store.pressure is not None and not store.pressure.admits(store, session.server.table.commands["set"]):
             return ()
@@ -535,7 +561,7 @@ class Router:
         return f"MOVED {slot} {host}:{port}"
 
     def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
-        """Return whether a READONLY client may run this command on the local replica."""
+        """Return whether a READONLY client may run this command on the local replica. `replica_slots` has the same rule."""
         if "readonly" not in entry.flags or store.level == QUORUM:
             return False
         view = self._ring.view.of(store.name)

@@ -50,6 +50,12 @@ cdef inline int numkeys_index(int op) noexcept nogil:
 
 cdef bint keys_in_one_owned_slot(Engine engine, Request* request, Argument* a) noexcept:
     """Return whether all keys of a command are in one slot that this node serves."""
+    cdef int slot = common_slot(engine, request, a)
+    return slot >= 0 and (engine.owns == NULL or engine.owns[slot])
+
+
+cdef int common_slot(Engine engine, Request* request, Argument* a) noexcept:
+    """Return the slot that all keys of a command share; -1 if there is none, or only Python can tell."""
     cdef int op = request.op, number = numkeys_index(request.op)
     cdef int i = engine.core.key_range[op][0], last = engine.core.key_range[op][1]
     cdef int step = engine.core.key_range[op][2]
@@ -57,22 +63,20 @@ cdef bint keys_in_one_owned_slot(Engine engine, Request* request, Argument* a) n
     cdef uint32_t slot
     if number:
         if number >= request.count or not to_int64(a[number].ptr, a[number].size, &count) or not 0 < count < request.count - number:
-            return False
+            return -1
         i, last, step = number + 1, number + <int>count, 1
     elif last < 0:
         last += request.count
     if i < 1 or step < 1 or last >= request.count or last < i:
-        return False
+        return -1
     slot = slot_of(a[i].ptr, a[i].size)
-    if (engine.owns != NULL and not engine.owns[slot]) or (
-        key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].ptr, a[1].size) != slot
-    ):
-        return False
+    if key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].ptr, a[1].size) != slot:
+        return -1
     while i <= last:
         if slot_of(a[i].ptr, a[i].size) != slot:
-            return False
+            return -1
         i += step
-    return True
+    return slot
 
 
 cdef bint run_multi_key(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:

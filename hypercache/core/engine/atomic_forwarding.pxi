@@ -68,6 +68,7 @@ cdef bint is_forwarded_whole(Engine engine, Request* request) except -1:
     if (
         op < 0
         or is_own(engine, request)
+        or has_replica_of(engine, request)
         or not engine.primaries[request.slot]
         or not engine.table.direct
         or engine.table.source_needs

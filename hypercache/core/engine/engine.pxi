@@ -83,6 +83,14 @@ cdef class Engine:
     # Large strings in the replies, as bytes or memoryviews, each with its offset in the reply buffer; or None.
     cdef list large_strings
     cdef size_t large_bytes
+    # Whether the client has sent READONLY, and then 1 for each slot that it may read at the local replica; NULL if there are none.
+    cdef bint readonly
+    cdef bytes replica_map
+    cdef const uint8_t* replica_slots
+    # The further inputs of `replica_slots`, and the values for which it is valid (`replica_reads.pxi`).
+    cdef object inbound, copies, halted
+    cdef int64_t torn_changes
+    cdef bint is_settled
 
     def __cinit__(self, SharedState core, session, other, parser, size_t replies_max):
         if core is None:
@@ -307,7 +315,9 @@ cdef class Engine:
     cdef inline int follow_ring(self) except -1:
         """Reload the slots that this node serves, if they may have changed and commands may run here."""
         if (self.plain or self.relays or self.follows) and self.router is not None and (
-            self.ring.view is not self.view or (self.handover is not None and self.handover.waiting is not self.waiting)
+            self.ring.view is not self.view
+            or (self.handover is not None and self.handover.waiting is not self.waiting)
+            or (self.readonly and has_replica_changed(self))
         ):
             self.refresh_owned_slots()
         return 0
@@ -561,6 +571,9 @@ cdef class Engine:
         self.permissions = session.account.permissions
         self.resp3 = session.resp == 3
         self.clustered = session.clustered
+        # The Redis Cluster port marks a session after its engine was created.
+        self.sends_whole = self.sends_whole and not self.clustered
+        self.readonly = session.readonly
         self.scripted = session.scripted
         self.closing = session.closing
         self.waits = self.pending is not None or self.python_engine.stalled
@@ -619,7 +632,7 @@ cdef class Engine:
         return 0
 
     cdef inline int refresh_owned_slots(self) except -1:
-        """Reload the slots that this node serves."""
+        """Reload the slots that this node serves, and those that the client may read at the local replica."""
         view, waiting = self.ring.view, None if self.handover is None else self.handover.waiting
         if view is not self.view and self.view is not None:
             # The writes so far precede the failure that may have changed the view, and the next ones follow it.
@@ -638,7 +651,7 @@ cdef class Engine:
             elif owned is not None:
                 self.owned = bytes(owned)
                 self.owns = <const uint8_t*>PyBytes_AS_STRING(self.owned)
-        return 0
+        return refresh_replica_slots(self)
 
     cdef int read_batch(self, const char* base, size_t size, Request* requests, int* status) except -1:
         """Parse a batch of requests and prefetch for the first ones; `prefetch_ahead` does the rest. Return their number."""
@@ -777,6 +790,8 @@ cdef class Engine:
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True
         arguments = &self.reader.arguments[request.first]
+        if reads_replica(self, request, arguments):
+            return True
         if not (self.core.has_slot[request.op] or family_of(request.op) == FAMILY_MULTI_KEY):
             if key_layout(request.op) != KEYS_STREAMS:
                 return request.op == self.core.publish_op or keys_in_one_owned_slot(self, request, arguments)
@@ -900,7 +915,9 @@ cdef class Engine:
             self.resp3 = session.resp == 3
         elif core.changes_session[op] and core.is_connection[op] and not core.logs_in[op]:
             # READONLY and READWRITE affect only the routing.
-            self.primaries = None
+            self.readonly = session.readonly
+            if self.router is not None:
+                self.refresh_owned_slots()
         elif core.changes_session[op]:
             self.refresh_cached_state()
         return 0

@@ -669,7 +669,7 @@ cdef int open_reads(Engine engine, ForwardQueue queue, PendingBatch pending, dic
 
 cdef inline bint is_remote(Engine engine, Request* request) noexcept:
     """Return whether a known command's key is on another node. An unknown command has no slot."""
-    return request.op >= 0 and request.count > 1 and not engine.owns[request.slot]
+    return request.op >= 0 and request.count > 1 and not engine.owns[request.slot] and not reads_replica_slot(engine, request)
 
 
 cdef bint needs_forwarding(Engine engine, Request* requests, int pos, int found) except -1:
@@ -686,7 +686,8 @@ cdef bint needs_forwarding(Engine engine, Request* requests, int pos, int found)
 
 
 cdef inline bint is_own(Engine engine, Request* request) noexcept:
-    return engine.owns == NULL or engine.owns[request.slot]
+    """Return whether a known command runs on this node, judging by its first key."""
+    return engine.owns == NULL or engine.owns[request.slot] or reads_replica_slot(engine, request)
 
 
 cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
@@ -720,6 +721,8 @@ cdef inline bint is_batchable(Engine engine, Request* request) except -1:
         return is_forwarded_whole(engine, request)
     if is_own(engine, request):
         return not engine.table.source_needs or runs_without_source(engine, request)
+    if has_replica_of(engine, request):
+        return False
     return <bint>engine.primaries[request.slot] and (request.op != GET or engine.relays_gets or not engine.relays)
 
 

@@ -46,7 +46,9 @@ cdef class BarrierBatch:
     cdef int add(self, Request* request, list arguments) except -1:
         self.entries.append(self.pending.engine.core.entries[request.op])
         self.requests.append(arguments)
-        self.slots.append(request.slot)
+        if self.pending.engine.owns == NULL or self.pending.engine.owns[request.slot]:
+            # Otherwise it has read the local replica, so there is no slot to lose.
+            self.slots.append(request.slot)
         self.has_write = self.has_write or self.pending.engine.core.writes[request.op]
         if self.plan is not None:
             self.keys.append(sole_key(self.pending.engine, request))

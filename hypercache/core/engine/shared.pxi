@@ -89,6 +89,8 @@ cdef class SharedState:
     # Whether it only reads its keys, and whether it may access keys that its arguments do not name.
     cdef bint[COMMANDS_MAX_COUNT] only_reads, reaches_keys
     cdef bint[COMMANDS_MAX_COUNT] has_keys, is_readonly
+    # Whether the core may run it at the local replica (`replica_reads.pxi`).
+    cdef bint[COMMANDS_MAX_COUNT] runs_at_replica
     # Whether it is one of `CONNECTION_COMMANDS`, and whether it may authenticate.
     cdef bint[COMMANDS_MAX_COUNT] is_connection, logs_in
     # Whether it changes subscriptions, and `hypercache.resp.pubsub.commands.counts_subscribers`.
@@ -263,6 +265,7 @@ cdef class SharedState:
         self.write_marks[op] = 0 if "readonly" in entry.flags else MAY_WRITE | (IS_WRITE if is_write else 0)
         self.has_keys[op], self.reaches_keys[op] = entry.has_keys, entry.reaches is not None
         self.is_readonly[op] = "readonly" in entry.flags
+        self.runs_at_replica[op] = self.is_readonly[op] and entry.only_runs and not (self.reaches_keys[op] or entry.between_nodes)
         self.is_connection[op] = entry.built_in and entry.name in CONNECTION_COMMANDS
         self.logs_in[op] = self.is_connection[op] and "no_auth" in entry.flags
         self.subscribes[op] = entry.built_in and entry.channels not in ("", "publish")

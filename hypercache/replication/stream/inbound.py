@@ -52,7 +52,6 @@ class InboundStream:
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
         screened: whether each unit must be checked (`hypercache.replication.sync._screening.Gate`).
-        torn: whether this node may have a part of a transaction, because changes have arrived outside a unit since the last one.
     """
 
     __slots__ = (
@@ -66,17 +65,17 @@ class InboundStream:
         "_settled",
         "_since",
         "_streams",
+        "_torn",
         "boot",
         "expected",
         "position",
         "screened",
-        "torn",
     )
 
     def __init__(self, streams: InboundStreams, boot: int) -> None:
         self.boot = boot
         self.position = self.expected = 0
-        self.torn = True
+        self._torn = True
         self.screened = False
         self._records_request = (0, 0)  # boot and number of the last request of anti-entropy that was applied since the last unit
         self._streams = streams
@@ -88,9 +87,20 @@ class InboundStream:
         self._earlier: deque[range] = deque(maxlen=WAIT_INTERRUPTED_MAX_COUNT)
 
     @property
+    def torn(self) -> bool:
+        """Whether this node may have a part of a transaction, because changes have arrived outside a unit since the last one."""
+        return self._torn
+
+    @torn.setter
+    def torn(self, torn: bool) -> None:
+        if torn != self._torn:
+            self._torn = torn
+            self._streams.torn_changes += 1
+
+    @property
     def fast_position(self) -> int:
         """The position on which a unit must build for the compiled core to apply it; 0 for none."""
-        return 0 if self.torn or self.screened else self.expected
+        return 0 if self._torn or self.screened else self.expected
 
     def stage(self, number: int, part: Part) -> None:
         """Store a part until its commit. The first part of a unit drops those of one that the sender has abandoned."""
@@ -209,11 +219,13 @@ class InboundStreams:
     Attributes:
         by_node: the streams by node id.
         backlog_bytes: each stream's share of `UNIT_BACKLOG_MAX_BYTES`.
+        torn_changes: how often a result of `is_torn` has changed.
     """
 
     def __init__(self) -> None:
         self.by_node: dict[int, InboundStream] = {}
         self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES
+        self.torn_changes = 0
 
     def of(self, link: PeerLink) -> InboundStream | None:
         """Return the stream from a link's peer, or None if that sends no units."""
@@ -223,6 +235,7 @@ class InboundStreams:
         if stream is None:
             stream = self.by_node[link.node_id] = InboundStream(self, link.boot)
             self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES // len(self.by_node)
+            self.torn_changes += 1
         return stream
 
     def link_lost(self, node_id: int) -> None:

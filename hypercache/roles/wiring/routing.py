@@ -108,6 +108,7 @@ class RoutingWiring:
             ),
             may_be_outdated=self._monitor.may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
+            consistency_inputs=(replication.inbound, replication.copies),
             grace_period=lambda: busy.grace_period(self.fence.stalled_at),
         )
         self.reply_fence = ReplyFence(

@@ -250,6 +250,30 @@ def test_a_readonly_client_is_served_by_the_primary_while_its_replica_is_torn() 
     assert client.ask("GET", bank.accounts[0]) == b"90"
 
 
+@both
+def test_the_slots_that_the_core_reads_at_a_replica_follow_a_failover_and_a_restart(sharding: str) -> None:
+    bank = Bank(sharding)
+    slot, seen = slot_of(bank.accounts[0].encode()), set()
+
+    def compare_while_running() -> None:
+        for _ in range(200):
+            bank.run(0.02)
+            for node in map(bank.node, bank.running()):
+                router, store = node.server.router, node.keyspace.stores["default"]
+                may_read = router._may_read_here(store, node.server.table.commands["get"], slot)
+                slots = router.replica_slots(store)
+                assert bool(slots and slots[slot]) == (may_read and bool(router.view.live) and not router.halted)
+                seen.add((router.view.own_id, may_read))
+
+    bank.transfer(bank.first, 0, 1, 10)
+    compare_while_running()
+    bank.kill(bank.first, durable=True)
+    compare_while_running()
+    bank.start(bank.first)
+    compare_while_running()
+    assert {(bank.second, True), (bank.second, False)} <= seen
+
+
 # Second faults
 
 
