@@ -26,3 +26,7 @@ DOCTOR_DISK_FREE_SHARE: Final = 0.1
 DOCTOR_MAXMEMORY_SHARE: Final = 0.75
 DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0
 DOCTOR_PAUSE_MS: Final = 100
+# Forwarding is reported from this share of the requests in the last minute, and only if it is frequent enough to matter.
+DOCTOR_FORWARDED_SHARE: Final = 0.5
+DOCTOR_FORWARDED_PER_SECOND: Final = 100
+DOCTOR_FORWARDED_INTERVALS_COUNT: Final = 30

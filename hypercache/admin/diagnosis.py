@@ -12,6 +12,7 @@ from hypercache.admin._limits import (
     HEALTH_EXPIRY_SECONDS,
 )
 from hypercache.admin._losses import store_list
+from hypercache.admin.forwarding import forwarding_findings
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
@@ -49,6 +50,7 @@ def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
     nodes = [each for each in cluster["members"] if each["type"] == "cache"]
     yield from _placement(cluster, nodes)
     yield from _partitions(nodes)
+    yield from forwarding_findings(nodes)
     yield from _unsharded_by_backup(cluster)
     yield from _remotes(cluster)
     yield from _differing_settings([each for each in nodes if each["report"]])

@@ -24,6 +24,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     misses: float = 0
     durations: tuple[float, ...] = ()  # a histogram: bucket n ends at 4 ** n nanoseconds
     errors: float = 0  # error replies; release 0.5.0 sends none
+    forwarded: float = 0  # commands sent to other nodes; release 0.5.0 sends none
 
 
 class TrafficHistory:
@@ -57,6 +58,7 @@ class TrafficHistory:
             rate(after.misses, before.misses),
             tuple(map(rate, after.durations, before.durations or [0] * len(after.durations))),
             rate(after.errors, before.errors),
+            rate(after.forwarded, before.forwarded),
         )
         self._rates.extendleft([rates] * min(ended, TRAFFIC_INTERVALS_COUNT))
 

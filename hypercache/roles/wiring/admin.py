@@ -16,6 +16,7 @@ from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.member import link_rows
 from hypercache.admin.dashboard.site import serve_dashboard
 from hypercache.admin.diagnosis import SHARED_SETTINGS
+from hypercache.admin.forwarding import forwarding_report
 from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
@@ -187,6 +188,7 @@ class AdminWiring:
             "keys": sum(store["keys"] for store in stats.get("stores", {}).values()),
             "traffic": summarize(self.history.latest(1)),
             "longest_pause": longest_pause(self._context.reactor),
+            "forwarding": forwarding_report(self.history),
             **{name: stats[name] for name in _REPORTED_SECTIONS if name in stats},
             "plan": (self._status() or {}).get("plan"),
             "clock_ms": int(time.time() * 1000),

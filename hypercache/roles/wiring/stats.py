@@ -144,7 +144,9 @@ def traffic_counters(server: ServerContext) -> Traffic:
     for_peers = Durations().counts if server.core is None else server.core.peer_durations()
     durations = tuple(sum(entry.durations.counts[bucket] for entry in entries) - count for bucket, count in enumerate(for_peers))
     hits, misses = sum(store.hits for store in stores), sum(store.misses for store in stores)
-    return Traffic(sum(entry.calls for entry in entries) - sum(for_peers), hits, misses, durations, server.stats.error_replies)
+    requests = sum(entry.calls for entry in entries) - sum(for_peers)
+    router: Any = server.router
+    return Traffic(requests, hits, misses, durations, server.stats.error_replies, 0 if router is None else router.forwarding.sent)
 
 
 def loop_stats(clock: object) -> dict[str, Any]:
