@@ -1,4 +1,4 @@
-"""Three nodes compared with one: the cost of forwarding, and the total throughput for cluster-aware clients.
+"""Three nodes compared with one: the cost of forwarding and of reads at a replica, and the total throughput for cluster clients.
 
 With fewer cores than processes, requests per second mostly reflect scheduling, and CPU time gives the cost of a command. The row
 `nodes with a core each` is derived from CPU time: the throughput of three nodes with one core each, relative to one node.
@@ -12,10 +12,13 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 import msgspec
+import redis
 
 from benchmarks.clusters import cluster
+from benchmarks.load import Access, ask
 from benchmarks.processes import cpu_seconds, node, wait_until_idle
 from benchmarks.report import Row
+from benchmarks.requests import KEYS_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,6 +33,8 @@ _KEYS = "100000"
 _CLIENTS = "50"
 _RATE = re.compile(r"(?:SET|GET): ([\d.]+) requests per second")
 _ONE_COPY = ("replication.replicas=1",)
+# By pipeline depth. Each run takes about a second, so that the idle CPU use of the nodes hardly counts.
+_REPLICA_READS = {1: 100_000, 16: 1_000_000}
 
 
 class _Cost(msgspec.Struct, frozen=True):
@@ -117,6 +122,31 @@ def run(rounds: int, quick: bool) -> list[Row]:
         with cluster(_NODES) as three:
             rows += _forwarded(runs, _Target(three.nodes), one, _DEPTH, ", three copies")
             rows += _together(runs, _Target(three.nodes, direct=True), one, "three copies")
+    return rows + replica_reads(rounds, quick)
+
+
+def replica_reads(rounds: int, quick: bool) -> list[Row]:
+    """Return the CPU time per GET at a replica of an unsharded store, against that at its primary. All three nodes count."""
+    rows = []
+    with cluster(_NODES, "cluster.sharding=off") as three:
+        with redis.Redis(port=three.nodes[0].port) as client:
+            port = int(client.execute_command("SENTINEL", "get-master-addr-by-name", "default")[1])
+        primary, replica, _ = sorted(three.nodes, key=lambda each: each.port != port)
+
+        def cost(server: Server, login: str, request: str, depth: int, count: int) -> float:
+            others = [each for each in three.nodes if each is not server]
+            return ask(server, request, count, depth=depth, access=Access(login=login), others=others).cpu_seconds / count * 1e6
+
+        cost(primary, "", "SET KEY VALUE", _DEPTH, KEYS_COUNT)
+        wait_until_idle(three.nodes)
+        ways = (primary, ""), (replica, "READONLY"), (replica, "")
+        for depth, count in _REPLICA_READS.items():
+            costs = [[cost(*way, "GET KEY", depth, count // (10 if quick else 1)) for way in ways] for _ in range(rounds)]
+            at_primary, local, forwarded = map(median, zip(*costs, strict=True))
+            rows += [
+                _costs(f"GET -P {depth} at a replica, READONLY: CPU µs (primary/replica)", local, at_primary),
+                _costs("  forwarded, without READONLY", forwarded, at_primary),
+            ]
     return rows
 
 
