@@ -53,6 +53,7 @@ class SlotTable:
     """
 
     __slots__ = (
+        "_anchored_tables",
         "_by_node",
         "_lists",
         "_painted",
@@ -86,6 +87,7 @@ class SlotTable:
         self.sizes = sizes  # number of slots per list
         self.list_index = places  # by slot, the index of its list in ``orders``
         self._lists: tuple[Replicas, ...] = ()
+        self._anchored_tables: dict[tuple[Replicas, int], SlotTable] = {}  # by replica list and count; filled by `anchored_at`
         self._by_node: dict[int, dict[int, array[int]]] = {}  # by replica count and node, its slots; filled by `slots_with`
         self._spread: Callable[[Sequence[Any]], tuple[Any, ...]] = itemgetter(*places)
         # `list_index` as bytes, for `bytes.translate`; empty if there are more than 256 lists.
@@ -123,8 +125,13 @@ class SlotTable:
     def anchored_at(self, slot: int, count: int) -> SlotTable:
         """Return the table in which every slot has the first ``count`` replicas of one slot of this table."""
         order = self.orders[self.list_index[slot]][:count]
-        members = tuple(each for each in self.members if each.node_id in order)
-        return SlotTable(members, count, self.placement, (order,), (SLOTS,), (0,) * SLOTS, anchored=True)
+        # Each change of the cluster state asks for the table of each unsharded store, and most stores have the same.
+        table = self._anchored_tables.get((order, count))
+        if table is None:
+            members = tuple(each for each in self.members if each.node_id in order)
+            table = SlotTable(members, count, self.placement, (order,), (SLOTS,), (0,) * SLOTS, anchored=True)
+            self._anchored_tables[order, count] = table
+        return table
 
     def __eq__(self, other: object) -> bool:
         # These determine everything else.

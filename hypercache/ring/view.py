@@ -190,13 +190,24 @@ class View:
 
     def by_primary(self, slots: int) -> dict[int, int]:
         """Split a slot mask by primary (`slots_in`)."""
-        if len(self.table.orders) <= _FEW_LISTS:
-            found = {node: slots & self.served_by((node,)) for node in set(self.acting(self.table.length))}
+        return self._split(slots, self.acting(self.table.length))
+
+    def by_first_of(self, slots: int, nodes: Container[int]) -> dict[int, int]:
+        """Split a slot mask by the first of ``nodes`` in each replica list (`slots_in`). Slots without one are left out."""
+        found = self._split(slots, [next((node for node in order if node in nodes), NO_NODE) for order in self.table.orders])
+        found.pop(NO_NODE, None)
+        return found
+
+    def _split(self, slots: int, nodes: Sequence[int]) -> dict[int, int]:
+        """Split a slot mask by a node for each list in `SlotTable.orders`."""
+        table = self.table
+        if len(nodes) <= _FEW_LISTS:
+            found = {node: slots & int.from_bytes(table.paint(bytes([each == node for each in nodes]))) for node in set(nodes)}
             return {node: some for node, some in found.items() if some}
         # Many nodes, with few slots each.
         lists: dict[int, list[int]] = {}
         for slot in slots_in(slots):
-            lists.setdefault(self.primaries[slot], []).append(slot)
+            lists.setdefault(nodes[table.list_index[slot]], []).append(slot)
         return {node: flags_of(some) for node, some in lists.items()}
 
     def primaries_by(self, count: int) -> tuple[int, ...]:

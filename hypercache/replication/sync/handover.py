@@ -169,15 +169,10 @@ class Handover:
         """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
-        reclaimed: dict[int, list[int]] = {}
-        for slot in slots_in(int.from_bytes(view.owned) & ~self.awaited):
-            source = next((node for node in view.holders(slot, view.table.length) if node in linked), NO_NODE)
-            if source != NO_NODE:
-                reclaimed.setdefault(source, []).append(slot)
+        reclaimed = view.by_first_of(int.from_bytes(view.owned) & ~self.awaited, linked)
         for source, slots in reclaimed.items():
-            flags = flags_of(slots)
-            self._by_source[source] = self._by_source.get(source, 0) | flags
-            self._reclaimed |= flags
+            self._by_source[source] = self._by_source.get(source, 0) | slots
+            self._reclaimed |= slots
         return set(reclaimed)
 
     def _ring_changed(self, old: View, new: View) -> None:

@@ -12,7 +12,8 @@ from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import slot_of
+from hypercache.ring import View
+from hypercache.slots import SLOTS, flags_of, slot_of
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
@@ -60,6 +61,16 @@ def test_a_failover_waits_for_a_busy_replica_that_is_ahead() -> None:
     for arguments, response in withheld:
         maybeDeferred(answer, *arguments).chainDeferred(response)
     assert bank.balances(bank.successor()) == [70, 130, 100]
+
+
+def test_reclaiming_an_unsharded_store_does_not_visit_each_slot() -> None:
+    bank = Bank("off")
+    groups = bank.node(bank.first).sharding.replication.groups
+    groups.hold()
+    with patch.object(View, "holders", autospec=True, side_effect=View.holders) as holders:
+        groups.release(reclaim=True)
+    assert groups.of("default").handover.by_source() == {bank.second: flags_of(range(SLOTS))}
+    assert holders.call_count < 100
 
 
 def test_the_timeout_of_an_earlier_handover_does_not_cut_a_failover_short() -> None:
