@@ -18,11 +18,10 @@ from hypercache.resp.external_replicas import REPLICATION_ID_PREFIX
 if TYPE_CHECKING:
     import random
 
-    from twisted.internet.interfaces import IReactorTime
-
     from hypercache.config import Settings
     from hypercache.external_replicas.cluster import ClusterSource
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.resp.external_replicas import ExternalReplicaReport, Handshake
     from hypercache.resp.session import Session
@@ -44,7 +43,7 @@ class Gateway:
     """The `hypercache.resp.external_replicas.ExternalReplicas` of a node. It does nothing while there are none."""
 
     def __init__(
-        self, source: ClusterSource, clients: ClientFactory, settings: Settings, *, clock: IReactorTime, rng: random.Random
+        self, source: ClusterSource, clients: ClientFactory, settings: Settings, *, clock: IReactor, rng: random.Random
     ) -> None:
         self.feeds = source.feeds
         self._source = source
@@ -113,8 +112,7 @@ class Gateway:
         """Do nothing."""
 
     def _following(self) -> list[Replica]:
-        begun = (each for each in self._replicas if each.phase not in (Phase.OPENING, Phase.ENDED))
-        return [each for each in begun if not each.handshake.is_snapshot_only]
+        return [each for each in self._replicas if each.has_begun and not each.handshake.is_snapshot_only]
 
     def _danger(self, server: Applicant) -> str:
         """Return why a full copy may erase the only copy of a server's data; empty if nothing says so."""
@@ -151,7 +149,7 @@ class Gateway:
             former_id="" if position is None else position[0],
             settings=self._settings,
             rng=self._rng,
-            now=self._clock.seconds,
+            reactor=self._clock,
             on_copy=self._on_copy,
         )
         for each in self._replicas:

@@ -11,6 +11,7 @@ from twisted.logger import Logger
 from hypercache.external_replicas._limits import REPLICA_OPEN_SECONDS, REPLICA_TIMEOUT_SECONDS
 from hypercache.external_replicas.encoder import COMMANDS, FIELD_TTLS, JSON, LATE_FIELD_TTLS
 from hypercache.external_replicas.full_copy import END_MARK_BYTES, FullCopy
+from hypercache.external_replicas.libraries import CheckedLibraries
 from hypercache.external_replicas.stream import ReplicationStream
 from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.protocol import OutputProducer
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
     from hypercache.config import Settings
     from hypercache.external_replicas.cluster import ClusterSource
+    from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.replication.outbound.merger import Unit
     from hypercache.replication.outbound.subscriber import Subscriber
@@ -50,6 +52,7 @@ def address_of(session: Session, handshake: Handshake) -> tuple[str, int]:
 class Phase(Enum):
     """How far a replica has come."""
 
+    CHECKING = auto()  # the function libraries
     OPENING = auto()  # the feeds
     COPYING = auto()
     LOADING = auto()  # it has the file, and its first acknowledgement starts the stream
@@ -76,10 +79,10 @@ class Replica(OutputProducer):
         former_id: str = "",
         settings: Settings,
         rng: random.Random,
-        now: Callable[[], float],
+        reactor: IReactor,
         on_copy: Callable[[Replica], None],
     ) -> None:
-        self.phase = Phase.OPENING
+        self.phase = Phase.CHECKING
         self.client: ClientProtocol | None = client
         self.handshake = handshake
         self.replication_id = replication_id
@@ -88,24 +91,29 @@ class Replica(OutputProducer):
         self._source = source
         self._settings = settings
         self._rng = rng
-        self._now = now
+        self._now = reactor.seconds
         self._on_copy = on_copy
         self._lineage, self._databases = source.lineage, source.databases()
-        self._known_libraries = source.libraries
-        self._library_check = LibraryCheck(_dialect_of(handshake, is_tool=not replication_id and not handshake.port))
-        self._library_errors: dict[str, str] = {}  # why each library is left out
+        check = LibraryCheck(_dialect_of(handshake, is_tool=not replication_id and not handshake.port))
+        self._libraries = CheckedLibraries(check, reactor, self.name, self._on_libraries_checked)
+        self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, {}, settings.resp.replica_backlog)
         self._subscriber: Subscriber | None = None
         self._copy: FullCopy | None = None
         self._has_streamed = False
         self._failure = ""  # why the feeds have not opened so far
         self._is_probing = False  # whether the feeds are opened only to see if they can be
-        self._began_at = self._heard_at = self._pinged_at = now()
+        self._began_at = self._heard_at = self._pinged_at = self._now()
 
     @property
     def name(self) -> str:
         """Its address, for the log."""
         return "{}:{}".format(*self.address)
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether its full copy has begun, and it has not ended."""
+        return self.phase in (Phase.COPYING, Phase.LOADING, Phase.STREAMING)
 
     @property
     def followed_until(self) -> int | None:
@@ -118,23 +126,26 @@ class Replica(OutputProducer):
         assert subscriber is not None
         state = "disconnected" if self.client is None else "online" if self.phase is Phase.STREAMING else "snapshot"
         since = {"online": None, "snapshot": self._began_at, "disconnected": self._heard_at}[state]
-        times = [each for each in (since, stream.pending_since, subscriber.pending_since) if each is not None]
+        times = [
+            each
+            for each in (since, stream.pending_since, subscriber.pending_since, self._libraries.checking_since)
+            if each is not None
+        ]
         lag_ms = max(1, int((self._now() - min(times)) * 1000)) if times else 0
         lags = math.ceil(lag_ms / 1000), stream.lag_bytes, lag_ms
-        keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._library_errors)
+        keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._libraries.errors)
         return ExternalReplicaReport(*self.address, state, stream.acknowledged, *lags, *keys, full_copies)
 
     # The connection
 
     def start(self) -> None:
-        """Take the connection's output, and open the feeds."""
+        """Take the connection's output, check the libraries, and open the feeds."""
         if self.client is not None:
             self.client.hand_output_to(self)
-        if self.handshake.has_keys:
-            self._subscribe()
+        if self.handshake.has_functions:
+            self._update_libraries()
         else:
-            self.on_opened()
-            self.on_snapshots_end()
+            self._open()
 
     def can_continue(self, replication_id: str, offset: int) -> bool:
         """Return whether the stream can continue after the bytes that a replica has."""
@@ -190,7 +201,7 @@ class Replica(OutputProducer):
         """Close the feeds and the connection. A ``reason`` is logged."""
         if self.phase is Phase.ENDED:
             return
-        if reason and self.phase is not Phase.OPENING:
+        if reason and self.has_begun:
             _log.warn("replica {name} needs a full copy: {reason}", name=self.name, reason=reason)
         self.phase = Phase.ENDED
         if self._subscriber is not None:
@@ -227,6 +238,7 @@ class Replica(OutputProducer):
     def tick(self) -> None:
         """Do the periodic work."""
         now, source = self._now(), self._source
+        self._update_libraries()
         if self.phase is Phase.OPENING and self._failure:
             self._retry()
         elif self._subscriber is not None:
@@ -247,8 +259,9 @@ class Replica(OutputProducer):
             self._write(b"\n")
 
     def _tick_stream(self, *, is_ping_due: bool) -> None:
-        if self._source.libraries is not self._known_libraries:
-            self.stream.set_libraries(self._read_libraries(), self._now())
+        if self._libraries.codes is not self._sent_libraries:
+            self._sent_libraries = self._libraries.codes
+            self.stream.set_libraries(self._sent_libraries, self._now())
         if self.replication_id:
             self.stream.ask_for_ack()
         if is_ping_due:
@@ -283,19 +296,21 @@ class Replica(OutputProducer):
             self._write(error(f"NOMASTERLINK {self._failure}"))
             self._finish()
 
-    def _read_libraries(self) -> dict[str, bytes]:
-        """Return the code of the libraries that the replica gets."""
-        self._known_libraries = self._source.libraries
-        libraries = {name: each.code for name, each in self._known_libraries.items() if self.handshake.has_functions}
-        before, self._library_errors = self._library_errors, self._library_check.errors(libraries)
-        for name, reason in sorted(self._library_errors.items() - before.items()):
-            _log.warn(
-                "replica {name} does not get library {library}, which it may fail to load: {reason}",
-                name=self.name,
-                library=name,
-                reason=reason,
-            )
-        return {name: code for name, code in libraries.items() if name not in self._library_errors}
+    def _update_libraries(self) -> None:
+        if self.handshake.has_functions:
+            self._libraries.update(self._source.libraries)
+
+    def _on_libraries_checked(self) -> None:
+        if self.phase is Phase.CHECKING:
+            self._open()
+
+    def _open(self) -> None:
+        self.phase, self._began_at = Phase.OPENING, self._now()
+        if self.handshake.has_keys:
+            self._subscribe()
+        else:
+            self.on_opened()
+            self.on_snapshots_end()
 
     # Consumer
 
@@ -314,7 +329,7 @@ class Replica(OutputProducer):
             self._subscriber.stop()
             self._subscribe()
             return
-        libraries = self._read_libraries()
+        libraries = self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, libraries, self._settings.resp.replica_backlog)
         self.phase = Phase.COPYING
         self._on_copy(self)

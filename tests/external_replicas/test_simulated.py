@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from itertools import count
 
 import pytest
 
 from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
 from hypercache.replication.outbound._limits import FEED_SILENCE_SECONDS
-from tests.external_replicas.simulated import FAR, assert_equal, following, report, reports, sharded
+from hypercache.testing.sim.clock import NodeClock
+from hypercache.transfer._libraries import LibraryCheck
+from tests.external_replicas.simulated import FAR, SimulatedReplica, assert_equal, following, report, reports, sharded
 from tests.harness.simulated import SimulatedCluster
 
 GROUPS = range(8)
@@ -112,6 +115,36 @@ def test_function_libraries_follow():
     cluster.ask(1, "FUNCTION", "DELETE", "old")
     cluster.ask(1, "FUNCTION", "LOAD", "REPLACE", code("changed", "f"))
     cluster.wait(lambda: replica.libraries == {b"changed": code("changed", "f").encode()})
+
+
+def test_trial_loads_run_in_a_thread_while_the_node_and_the_stream_continue(monkeypatch):
+    cluster, threads = sharded(1), []
+    code = "#!lua name={0}\nredis.register_function('{0}', function() return 1 end)".format
+    cluster.ask(1, "FUNCTION", "LOAD", code("a"))
+    monkeypatch.setattr(NodeClock, "callInThread", lambda _, *call: threads.append(partial(*call)))
+    replica = SimulatedReplica(cluster, 1)
+    cluster.wait(lambda: threads)
+    cluster.ask(1, "FUNCTION", "LOAD", code("b"))
+    cluster.run(0.5)
+    assert (len(threads), replica.is_online, reports(cluster)) == (1, False, [])
+    threads.pop()()
+    cluster.wait(lambda: replica.is_online)
+    cluster.ask(1, "SET", "key", "value")
+    cluster.wait(lambda: replica.get(b"key"))
+    cluster.run(0.5)
+    assert (len(threads), list(replica.libraries)) == (1, [b"a"])
+    assert report(cluster).lag_ms >= 400
+    threads.pop()()
+    cluster.wait(lambda: list(replica.libraries) == [b"a", b"b"])
+    assert replica.full_copies == 1
+
+
+def test_unexpected_error_in_a_trial_load_leaves_the_libraries_out(monkeypatch):
+    cluster = sharded(1)
+    cluster.ask(1, "FUNCTION", "LOAD", "#!lua name=a\nredis.register_function('a', function() return 1 end)")
+    monkeypatch.setattr(LibraryCheck, "errors", lambda *_: 1 / 0)
+    assert not following(cluster).libraries
+    assert report(cluster).left_out == 1
 
 
 @pytest.mark.medium

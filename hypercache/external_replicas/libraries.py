@@ -1,0 +1,70 @@
+"""The function libraries that one replica gets. Their trial loads can take seconds, so a thread waits for them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.logger import Logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.scripting.libraries import Library
+    from hypercache.transfer._libraries import LibraryCheck
+
+_log = Logger()
+
+
+class CheckedLibraries:
+    """Follows the cluster's libraries, with at most one check at a time.
+
+    Args:
+        replica: its name, for the log.
+        on_checked: called when `codes` has been replaced.
+
+    Attributes:
+        codes: the code of the libraries that passed the last check, by name.
+        errors: why each of the others is left out.
+        checking_since: when the running check began; None if there is none.
+    """
+
+    def __init__(self, check: LibraryCheck, reactor: IReactor, replica: str, on_checked: Callable[[], None]) -> None:
+        self.codes: dict[str, bytes] = {}
+        self.errors: dict[str, str] = {}
+        self.checking_since: float | None = None
+        self._check = check
+        self._reactor = reactor
+        self._replica = replica
+        self._on_checked = on_checked
+        self._known: Mapping[str, Library] | None = None
+
+    def update(self, libraries: Mapping[str, Library]) -> None:
+        """Check the libraries if they have been replaced. During a check this does nothing, so call it periodically."""
+        if libraries is self._known or self.checking_since is not None:
+            return
+        self._known, self.checking_since = libraries, self._reactor.seconds()
+        if libraries:
+            self._reactor.callInThread(self._run_check, {name: each.code for name, each in libraries.items()})
+        else:
+            self._finish({}, {})
+
+    def _run_check(self, codes: dict[str, bytes]) -> None:
+        """Run in a thread."""
+        try:
+            errors = self._check.errors(codes)
+        except Exception as cause:  # noqa: BLE001 - the replica must not wait forever
+            errors = dict.fromkeys(codes, f"the trial in Lua 5.1 failed: {cause!r}")
+        self._reactor.callFromThread(self._finish, codes, errors)
+
+    def _finish(self, codes: dict[str, bytes], errors: dict[str, str]) -> None:
+        for name, reason in sorted(errors.items() - self.errors.items()):
+            _log.warn(
+                "replica {name} does not get library {library}, which it may fail to load: {reason}",
+                name=self._replica,
+                library=name,
+                reason=reason,
+            )
+        self.codes = {name: code for name, code in codes.items() if name not in errors}
+        self.errors, self.checking_since = errors, None
+        self._on_checked()
