@@ -127,8 +127,8 @@ class StoreSnapshot(Protocol):
     def is_finished(self) -> bool:
         """Whether all entries have been read."""
 
-    def read(self, size: int) -> tuple[int, bytes]:
-        """Return a number of keys, and up to ``size`` further bytes of their RDB entries."""
+    def read(self, size: int, timer: Callable[[], float]) -> tuple[int, bytes]:
+        """Return a number of keys, and up to ``size`` further bytes of their RDB entries, within a time slice."""
 
 
 class Router(Protocol):

@@ -15,7 +15,7 @@ from hypercache.resp.replies import array, bulk, integer
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -29,7 +29,8 @@ _ALL_SLOTS: Final = b"\1" * SLOTS
 class Pages:
     """The numbered pages of a snapshot of the ``owned`` slots; None for all. The latest page may be read again."""
 
-    def __init__(self, store: StoreLike, owned: Sequence[int] | None, now_ms: int) -> None:
+    def __init__(self, store: StoreLike, owned: Sequence[int] | None, now_ms: int, timer: Callable[[], float] = float) -> None:
+        self._timer = timer
         self._owned = bytes(owned or _ALL_SLOTS)
         self._snapshot = store.open_snapshot(self._owned, now_ms)
         self._number = -1
@@ -42,7 +43,7 @@ class Pages:
     def reply(self, number: int, size: int) -> bytes:
         """Reply with whether more pages follow, a number of keys, and up to ``size`` bytes of entries."""
         if number == self._number + 1:
-            count, data = self._snapshot.read(size)
+            count, data = self._snapshot.read(size, self._timer)
             self._number, self._reply = number, array([integer(not self._snapshot.is_finished), integer(count), bulk(data)])
         elif number != self._number or number < 0:
             raise CommandError(NO_SNAPSHOT)

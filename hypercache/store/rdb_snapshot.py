@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 _STEP_RECORDS_COUNT: Final = 256
 _READ_STEPS_MAX_COUNT: Final = 1024
+_READ_SLICE_SECONDS: Final = 0.005
+"""Each read costs its client a round trip, so this is longer than the slices of a snapshot to disk."""
 
 
 def backup_entry(row: Row) -> bytes:
@@ -52,8 +54,12 @@ class RdbSnapshot:
         """Whether all entries have been read."""
         return self._frozen is None
 
-    def read(self, size: int) -> tuple[int, bytes]:
-        """Return a number of keys, and up to ``size`` further bytes. They may end within an entry, and may be none."""
+    def read(self, size: int, timer: Callable[[], float] = float) -> tuple[int, bytes]:
+        """Return a number of keys, and up to ``size`` further bytes. They may end within an entry, and may be none.
+
+        It encodes nothing more after `_READ_SLICE_SECONDS` by ``timer``.
+        """
+        end = timer() + _READ_SLICE_SECONDS
         pieces = []
         for _ in range(_READ_STEPS_MAX_COUNT):
             if not size or self.is_finished:
@@ -64,6 +70,8 @@ class RdbSnapshot:
                     self._encoded.appendleft(data[size:])
                 pieces.append(data[:size])
                 size -= len(pieces[-1])
+            elif pieces and timer() >= end:
+                break
             elif self._rows:
                 self._encoded.append(memoryview(self._encode(self._rows[0])))
                 self._count += 1
@@ -75,8 +83,12 @@ class RdbSnapshot:
 
     def detach(self) -> None:
         """Scan the remaining records into memory, so that the table can have another copy-on-write snapshot."""
-        while not self.is_finished and self._scan():
+        while self.detach_step():
             pass
+
+    def detach_step(self) -> bool:
+        """Do a short part of `detach`. Return False if nothing was left."""
+        return not self.is_finished and self._scan()
 
     def copy_values(self) -> None:
         """Stop sharing values with the table, before they move to one that would modify them in place."""

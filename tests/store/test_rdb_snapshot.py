@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 from twisted.internet.task import Clock
 
@@ -99,3 +101,16 @@ def test_snapshots_are_limited_and_expire_unless_renewed():
     assert len(store.open_snapshots()) == 1
     snapshots.release(b"0")
     assert (store.table.copies, clock.getDelayedCalls()) == (0, [])
+
+
+@pytest.mark.parametrize("tick", [0.001, 1.0])
+def test_page_ends_with_its_time_slice_but_always_makes_progress(tick):
+    store, ticks = make(), count()
+    for i in range(100):
+        store.put(b"%d" % i, Tagged(b"v", pack_tags([b"tag"])))
+    snapshot, counts = store.open_snapshot(ALL, NOW), []
+    for _ in range(200):
+        counts.append(snapshot.read(1 << 20, lambda: next(ticks) * tick)[0])
+    assert snapshot.is_finished
+    assert sum(counts) == 100
+    assert max(counts) <= 10

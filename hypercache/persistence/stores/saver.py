@@ -194,14 +194,14 @@ class Saver(Sink):
     # Writing
 
     def _settle(self) -> None:
-        """Start once the stores have incrementally finished their lazy flushes.
+        """Start once the stores have incrementally finished their lazy flushes, and the scans for their backups.
 
         Freezing them would do that in one blocking step.
         """
-        settling = [store for store in self._stores() if store.settles]
+        settling = [store for store in self._stores() if store.settles or store.open_snapshots()]
         end = self._timer() + PERSIST_SLICE_SECONDS if settling else 0.0
         for store in settling:
-            while store.settles and store.release_one():
+            while (store.settles and store.release_one()) or any(each.detach_step() for each in store.open_snapshots()):
                 if self._timer() >= end:
                     self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._settle)
                     return

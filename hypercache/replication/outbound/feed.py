@@ -301,7 +301,7 @@ class OutboundFeed:
     def _read_snapshots(self, snapshots: deque[tuple[int, RdbSnapshot]]) -> list[Event]:
         if snapshots:
             index, snapshot = snapshots[0]
-            data = snapshot.read(FEED_PAGE_BYTES)[1]
+            data = snapshot.read(FEED_PAGE_BYTES, self._clock.seconds)[1]
             if snapshot.is_finished:
                 snapshots.popleft()
             return [Entries(index, data)]

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+from unittest.mock import patch
+
 import pytest
 
 from hypercache.errors import ConfigurationError
+from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS
 from hypercache.persistence.stores.saver import SavePoint, save_points
-from hypercache.slots import slot_of
+from hypercache.slots import SLOTS, slot_of
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode, copied, log_files, snapshot_files
 
@@ -57,6 +61,25 @@ def test_a_snapshot_does_not_hold_half_of_a_script(ends: bool) -> None:
         node.settle()
     assert node.again(*LOG, disk=copied(node.disk)).held() == (node.held() if ends else before)
     assert node.kept.saving != ends
+
+
+def test_snapshot_during_a_backup_scans_for_the_backup_in_slices() -> None:
+    node = StoreNode(SimulatedDisk(), *SNAPSHOT, tick=0.0005)
+    for number in range(5000):
+        node.store.put(b"%d" % number, b"x")
+    node.turn()
+    backup = node.store.open_snapshot(b"\1" * SLOTS, node.now_ms)
+    with patch.object(backup, "_scan", wraps=backup._scan) as scan:
+        node.kept.save()
+        scans = [0, scan.call_count]
+        node.store.put(b"later", b"x")
+        while node.kept.saving:
+            node.clock.advance(PERSIST_REST_SECONDS)
+            node.own_journal.work()
+            scans.append(scan.call_count)
+    assert max(after - before for before, after in pairwise(scans)) < scans[-1] / 3
+    assert node.again(*SNAPSHOT).held() == node.held()
+    assert backup.read(1 << 20)[0] == 5000
 
 
 @pytest.mark.medium

@@ -159,7 +159,7 @@ def _freeze(session: Session, token: bytes, slots_of: Callable[[StoreLike], Sequ
         for each in stores:
             slots = slots_of(each)
             if each is store or slots is None or 1 in slots:
-                held[each.name] = Pages(each, slots, session.keyspace.now_ms)
+                held[each.name] = Pages(each, slots, session.keyspace.now_ms, snapshots_of(session).clock.seconds)
     return simple(b"%d" % own_id(session))
 
 
