@@ -193,17 +193,24 @@ class Repair:
                     break
             else:
                 return True
-        # A round that overruns its interval continues without skipping anything. An idle node does the whole round at once, so that
-        # it wakes the members only once.
+        # A round that overruns its interval continues without skipping anything. An idle node does not pace the round, so that
+        # it wakes the members only briefly.
         left = 0.0 if self._rest.is_on else max(0.0, self._total * (1 - (now - self._began) / self._interval))
-        records = single_slots = 0
-        while self._queued > left and records < REPAIR_RECORDS_COUNT and single_slots < REPAIR_SINGLE_SLOTS_COUNT:
+        # The responses to a slice are handled in about one iteration, so it has the joint digests of about one store.
+        records = single_slots = joint_slots = 0
+        while (
+            self._queued > left
+            and records < REPAIR_RECORDS_COUNT
+            and single_slots < REPAIR_SINGLE_SLOTS_COUNT
+            and joint_slots < SLOTS
+        ):
             name, slots, members, jointly = self._chunks.popleft()
             self._queued -= len(slots)
             store = self._keyspace.stores.get(name)
             if store is None:
                 continue
             if jointly:
+                joint_slots += len(slots)
                 self._compare_jointly(members, store, slots)
             else:
                 records += sum(map(store.count_in_slot, slots))
@@ -274,7 +281,9 @@ class Repair:
                 self._compare_singly((node_id,), store, slots)
             if in_flight:
                 return
-            if len(same) == len(members) and self._planned_by is self._replicator.ring.view and not self._mismatches:
+            if len(same) == len(members) and self._planned_by is self._replicator.ring.view:
+                for each in same:
+                    self._forget_mismatches(each, store.name, slots)
                 self._all_in_sync(store, slots)
                 return
             for each in same:
@@ -340,10 +349,13 @@ class Repair:
 
     def _are_same(self, node_id: int, name: str, slots: Sequence[int]) -> None:
         """Record that a member's digests of some slots match."""
+        self._forget_mismatches(node_id, name, slots)
+        self._seen_in_sync(node_id, name, slots)
+
+    def _forget_mismatches(self, node_id: int, name: str, slots: Sequence[int]) -> None:
         if self._mismatches:
             for slot in slots:
                 self._mismatches.pop((node_id, name, slot), None)
-        self._seen_in_sync(node_id, name, slots)
 
     def _needs_repair(self, node_id: int, name: str, slot: int, digest: int, now: float) -> bool:
         """Return True if a slot's difference is not explained by writes in flight."""

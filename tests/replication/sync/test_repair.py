@@ -1,9 +1,11 @@
 """The background repair during changes of the ring."""
 
+from math import inf
 from unittest.mock import patch
 
 import pytest
 
+from hypercache.slots import SLOTS
 from tests.harness.simulated import KEYS, SimulatedCluster
 
 
@@ -42,3 +44,32 @@ def test_former_slot_is_kept_if_its_primary_did_not_hold_it_during_the_sync():
         assert (cluster.counts(), replication.repair.dropped) == ([0, 1], 0)
     cluster.run(3.0)
     assert (cluster.ask(2, "GET", key), replication.repair.dropped) == (b"only copy", 1)
+
+
+def test_overdue_round_sends_the_joint_digests_of_one_store_per_slice():
+    cluster = SimulatedCluster(2, "cluster.sharding=off", "replication.repair_interval=1")
+    for number in (1, 2):
+        for index in range(1, 9):
+            cluster.node(number).sharding.keyspace.by_name(f"db{index}", create=True)
+    repairs = [cluster.node(number).sharding.replication.repair for number in (1, 2)]
+    cluster.wait(lambda: any(each._queued > 4 * SLOTS for each in repairs))
+    repair = max(repairs, key=lambda each: each._queued)
+    cluster.wait(lambda: repair._planning is None)
+    repair._began, queued = repair._began - 1, repair._queued
+    assert repair._do_some()
+    assert queued - repair._queued == SLOTS
+
+
+def test_mismatch_does_not_make_equal_slots_settle_one_by_one():
+    cluster = SimulatedCluster(2, "cluster.sharding=on", "replication.repair_interval=1")
+    cluster.fill()
+    cluster.run(2.0)
+    sharding = cluster.node(1).sharding
+    repair, slot = sharding.replication.repair, sharding.ring.view.owned.index(1)
+    repair._mismatches = {(2, "other", 0): (inf, 0, 1), (2, "default", slot): (inf, 0, 1)}
+    repair._settled["default"].clear()
+    with patch.object(repair, "_seen_in_sync") as one_by_one:
+        cluster.run(2.0)
+    assert not one_by_one.called
+    assert slot in repair._settled["default"]
+    assert list(repair._mismatches) == [(2, "other", 0)]
