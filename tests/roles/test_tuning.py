@@ -76,6 +76,25 @@ def test_garbage_is_collected_again_once_everything_is_imported() -> None:
     assert gc.isenabled()
 
 
+def test_no_collection_visits_many_objects_while_long_lived_ones_are_added(monkeypatch: pytest.MonkeyPatch) -> None:
+    visited: list[int] = []
+
+    def count_visited(phase: str, info: dict[str, int]) -> None:
+        if phase == "start":
+            visited.append(sum(len(gc.get_objects(generation)) for generation in range(info["generation"] + 1)))
+
+    thresholds = gc.get_threshold()
+    monkeypatch.setattr(gc, "freeze", lambda: None)
+    tuning.tune_garbage_collection()
+    gc.callbacks.append(count_visited)
+    try:
+        kept: list[list[int]] = [[] for _ in range(500_000)]
+    finally:
+        gc.callbacks.remove(count_visited)
+        gc.set_threshold(*thresholds)
+    assert 0 < max(visited) < len(kept) / 10
+
+
 FAULTS_OF_COPIES = """
 import resource, sys
 from hypercache.roles.process.tuning import keep_free_memory

@@ -41,12 +41,12 @@ def gc_paused() -> Iterator[None]:
 
 
 def tune_garbage_collection() -> None:
-    """Freeze the existing objects and make collections infrequent."""
-    # The existing objects are permanent. Stores hold no tracked objects, so the rest is short-lived and frequent collections gain
-    # nothing.
+    """Freeze the existing objects and keep the collections short. Full collections cannot be, so they are very rare."""
+    # The existing objects are permanent. Streams and search indexes add millions of tracked objects, and a collection takes about
+    # 0.25 µs for each. So the young generations are collected after 25,000 net allocations, and the oldest after 22,500,000.
     gc.collect()
     gc.freeze()
-    gc.set_threshold(20_000, 20, 50)
+    gc.set_threshold(5000, 3, 900)
 
 
 def keep_free_memory() -> None:
