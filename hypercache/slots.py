@@ -96,6 +96,21 @@ def numbers_in(data: bytes) -> array[int]:
     return numbers
 
 
+# An unsharded store moves with all its slots, and converting them one by one takes 1 ms.
+_ALL_FLAGS: Final = int.from_bytes(b"\1" * SLOTS)
+_ALL_NUMBERED: Final = numbered(_ALL)
+
+
+def to_numbered(flags: int) -> bytes:
+    """Encode a slot set as `numbered` does."""
+    return _ALL_NUMBERED if flags == _ALL_FLAGS else numbered(slots_in(flags))
+
+
+def from_numbered(data: bytes) -> int:
+    """Decode `numbered` into a slot set."""
+    return _ALL_FLAGS if data == _ALL_NUMBERED else flags_of(numbers_in(data))
+
+
 def spread_over_zones(nodes: Iterable[int], zones: Mapping[int, Hashable]) -> list[int]:
     """Return the first node of each zone, then the second of each, and so on; otherwise the order is kept.
 

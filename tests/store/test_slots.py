@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -11,7 +12,7 @@ from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
 from hypercache.core import COMPILED
-from hypercache.slots import SLOTS, slot_of, slots_in
+from hypercache.slots import SLOTS, flags_of, from_numbered, numbered, slot_of, slots_in, to_numbered
 from hypercache.store import STAMP_STEP, Store
 from tests.store.stores import NOW, after, make, never, stamp_at, stamp_of
 
@@ -418,3 +419,14 @@ def test_a_store_is_a_dictionary_whose_slots_can_be_dropped(steps: list[tuple[st
     store.advance(NOW + 10**12)
     store.maintain(never)
     assert store.used_bytes() == make().used_bytes()
+
+
+@pytest.mark.parametrize("some", [range(0), range(1, SLOTS), range(0, SLOTS, 7), range(SLOTS)])
+def test_slot_set_is_numbered_and_only_a_partial_one_slot_by_slot(some: range) -> None:
+    flags, data = flags_of(some), numbered(some)
+    with (
+        patch("hypercache.slots.slots_in", wraps=slots_in) as encodes,
+        patch("hypercache.slots.flags_of", wraps=flags_of) as decodes,
+    ):
+        assert (to_numbered(flags), from_numbered(data)) == (data, flags)
+    assert encodes.called == decodes.called == (len(some) < SLOTS)

@@ -17,7 +17,7 @@ from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_S
 from hypercache.replication.outbound.failures import ending_on_error
 from hypercache.replication.outbound.followed_store import FollowedStore
 from hypercache.replication.outbound.messages import Commit, Entries, Event, Page, Section, SnapshotEnd
-from hypercache.slots import SLOTS, flags_of, numbers_in
+from hypercache.slots import SLOTS, flags_of, from_numbered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -219,7 +219,7 @@ class OutboundFeed:
         for followed in busy if is_leaving else ():
             for move in followed.release():
                 self._queue.append((move, now))
-                self._encoder.forget(move.store, flags_of(numbers_in(move.slots)))
+                self._encoder.forget(move.store, from_numbered(move.slots))
 
     def _cut(self, busy: list[FollowedStore], now: float) -> None:
         """Turn all changes so far into a unit."""

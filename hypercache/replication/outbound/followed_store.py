@@ -8,7 +8,7 @@ from hypercache.errors import FeedError
 from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT
 from hypercache.replication.outbound._limits import FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.messages import Move
-from hypercache.slots import SLOTS, flags_of, numbered, slot_of, slots_in
+from hypercache.slots import SLOTS, flags_of, slot_of, to_numbered
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ class FollowedStore:
 
     def first_claim(self) -> list[Move]:
         """Return the claim of the slots with which the feed opens."""
-        return [Move(self.name, True, 0, numbered(slots_in(self._claimed)))] if self._claimed else []
+        return [Move(self.name, True, 0, to_numbered(self._claimed))] if self._claimed else []
 
     def claim(self) -> list[Move]:
         """Claim the slots whose handover has ended."""
@@ -178,7 +178,7 @@ class FollowedStore:
     def _move(self, ring_version: int, slots: int, *, is_claim: bool) -> Move:
         # A `quorum` store is flushed by the log, in order with the ring. Nodes that came later do not know its floor.
         floor = 0 if self.store is None or self._placement.is_quorum(self.name) else self.store.floor
-        return Move(self.name, is_claim, ring_version, numbered(slots_in(slots)), (str(floor), self.generation))
+        return Move(self.name, is_claim, ring_version, to_numbered(slots), (str(floor), self.generation))
 
     def _follow_slots(self) -> None:
         slots, keyspace = self.assigned | self._claimed, self._placement.keyspace

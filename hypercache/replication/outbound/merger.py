@@ -17,7 +17,7 @@ import msgspec
 from hypercache.errors import FeedError
 from hypercache.limits import MIB
 from hypercache.replication.outbound.messages import Commit, Move, Section
-from hypercache.slots import SLOTS, flags_of, numbers_in
+from hypercache.slots import SLOTS, from_numbered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -117,7 +117,7 @@ class Merger:
 
     def _move(self, stream: _Stream, move: Move) -> bool:
         """Apply a claim or a release. Return False if it must wait."""
-        slots, key = flags_of(numbers_in(move.slots)), (move.store, move.ring_version)
+        slots, key = from_numbered(move.slots), (move.store, move.ring_version)
         if not move.is_claim:
             self._released.setdefault(key, []).append((slots, move.history))
         elif move.ring_version:
