@@ -91,8 +91,11 @@ class DirectPort(tcp.Port):
     transport = DirectServer
 
     def doRead(self) -> None:
-        """Accept a limited batch. A rejected client holds a descriptor until the next iteration, so some must stay free."""
-        self.numberAccepts = min(self.numberAccepts, _ACCEPTED_MAX_COUNT)
+        """Accept a limited batch. A rejected client holds a descriptor until the next iteration, so some must stay free.
+
+        A factory whose connections are expensive to begin sets a lower limit in ``accepted_max_count``.
+        """
+        self.numberAccepts = min(self.numberAccepts, getattr(self.factory, "accepted_max_count", _ACCEPTED_MAX_COUNT))
         super().doRead()
 
 

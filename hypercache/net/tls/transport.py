@@ -387,6 +387,7 @@ class TLSFactory(TLSMemoryBIOFactory):
 
     protocol: type[BasicTLSTransport] = TLSTransport
     noisy = False
+    accepted_max_count = 6  # per iteration. A handshake takes about 1 ms, during which other clients wait
 
     def __init__(
         self,
