@@ -11,6 +11,7 @@ from typing import Any
 import click
 import msgspec
 
+from benchmarks.processes import ENDED
 from benchmarks.report import Measurement, Row, machine, print_figures, print_table
 
 NAMES = (
@@ -18,6 +19,7 @@ NAMES = (
     "deployments",
     "safe_writes",
     "blocked",
+    "pauses",
     "peers",
     "codec",
     "replicate",
@@ -61,7 +63,7 @@ _MODULES = {"json": "json_documents"}
     type=click.IntRange(1),
     help="Rounds per median.  "
     "[default: 5; commands, deployments, external_replicas, restart, safe_writes, standby, transfer, workers 3; eviction 15; "
-    "fragmentation, --quick 1]",
+    "fragmentation, pauses, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -83,6 +85,7 @@ _MODULES = {"json": "json_documents"}
 )
 @click.option("--capacity", type=click.FloatRange(0, 1, min_open=True), default=0.1, help="The share of keys that fit (eviction).")
 @click.option("--scale", type=click.FloatRange(0, min_open=True), default=1, help="A factor for the amount of data (transfer).")
+@click.option("--size", type=click.IntRange(1000), help="The number of keys or members (pauses).  [default: 1000000]")
 @click.option("--nodes", default="", help="The numbers of nodes, such as 3,12 (cluster_size).")
 def main(
     names: tuple[str, ...],
@@ -97,6 +100,7 @@ def main(
     traces: Path | None,
     capacity: float,
     scale: float,
+    size: int | None,
     nodes: str,
 ) -> None:
     """Measure HyperCache, as ratios against a peer in the same run on this machine."""
@@ -114,6 +118,7 @@ def main(
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "fragmentation": {"only": selection["only"]},
+        "pauses": {"only": selection["only"], "size": size},
         "peers": selection,
         "restart": {"only": selection["only"]},
         "safe_writes": {"only": selection["only"], "seconds": seconds},
@@ -121,7 +126,7 @@ def main(
         "transfer": {"only": selection["only"], "scale": scale},
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(ENDED))
     rows: list[Row | Measurement] = []
     for name in chosen or NAMES:
         module = importlib.import_module(f"benchmarks.{_MODULES.get(name, name)}")

@@ -37,7 +37,7 @@ class Cluster:
         self._directory = directory
         self._settings = settings
         self._twistd = twistd
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._started: dict[str, subprocess.Popen[bytes]] = {}
         self._admin: dict[int, int] = {}
 
     def add(self, *settings: str) -> Server:
@@ -50,18 +50,32 @@ class Cluster:
         command += [word for each in settings for word in ("--set", each.format(id=number + 1))]
         if self.nodes:
             command.append(f"--join=127.0.0.1:{self.nodes[0].cluster_port}")
-        with (self._directory / f"{number}.log").open("w") as log:
-            process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
-        self._started.append(process)
-        wait_for(lambda: answers(resp) and answers(admin), f"node {number}")
-        node = Server(f"n{number}", process, resp, listen)
-        self.nodes.append(node)
         self._admin[resp] = admin
-        return node
+        self.nodes.append(self._start(f"n{number}", command, resp, listen))
+        return self.nodes[-1]
+
+    def restart(self, node: Server) -> Server:
+        """Kill a node, start it again with its data directory, and wait until it accepts clients."""
+        process = self._started[node.name]
+        process.kill()
+        process.wait()
+        started = self.nodes[self.nodes.index(node)] = self._start(node.name, process.args, node.port, node.cluster_port)
+        return started
+
+    def _start(self, name: str, command: Any, resp: int, listen: int) -> Server:
+        path = self._directory / f"{name}.log"
+        with path.open("a") as log:
+            process = self._started[name] = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
+        wait_for(lambda: answers(resp) and answers(self._admin[resp]), f"node {name}")
+        return Server(name, process, resp, listen, path)
+
+    def page(self, node: Server, path: str) -> bytes:
+        """Return a page of a node's admin port; empty if it does not respond."""
+        return fetched(f"http://127.0.0.1:{self._admin[node.port]}{path}") or b""
 
     def status(self, node: Server) -> dict[str, Any]:
         """Return a node's /status, or an empty dict if it does not respond."""
-        found = fetched(f"http://127.0.0.1:{self._admin[node.port]}/status")
+        found = self.page(node, "/status")
         status: dict[str, Any] = json.loads(found) if found else {}
         return status
 
@@ -86,9 +100,9 @@ class Cluster:
 
     def end(self) -> None:
         """Kill all nodes."""
-        for process in self._started:
+        for process in self._started.values():
             process.kill()
-        for process in self._started:
+        for process in self._started.values():
             process.wait()
 
 

@@ -3,6 +3,7 @@
 
        load [OPTIONS] PIDS PORT CONNECTIONS DEPTH REQUESTS KEYS SEED PAUSE_US REPLIES
 
+       -b          report the most CPU time that the first server's main thread used during a batch; for one connection
        -t          use TLS, without verifying the server
        -l LOGIN    requests to send on each new connection, each of which has one reply
        -n, -r      open a new connection for each batch: with a full handshake, or with the last TLS session
@@ -18,6 +19,7 @@
 #include <arpa/inet.h>
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <netinet/tcp.h>
 #include <signal.h>
 #include <stdint.h>
@@ -40,7 +42,7 @@ struct connection {
     long skipped;         /* remaining bytes of a value */
     size_t partial_bytes; /* length of an incomplete line */
     char partial[LINE_MAX_BYTES];
-    double sent_at;
+    double sent_at, busy_at;
 };
 
 /* OpenSSL is loaded at run time, so that building this program needs no headers for it. */
@@ -61,7 +63,7 @@ static long positions_count, depth, replies_each;
 static uint32_t *order; /* permutation of the keys */
 static long keys_count, next_key;
 static clockid_t server_clocks[SERVERS_MAX_COUNT];
-static int servers_count, port, poller, reconnects, resumes;
+static int servers_count, port, poller, reconnects, resumes, measures_busy, schedstat;
 static const char *login = "";
 static volatile sig_atomic_t stopped;
 
@@ -117,6 +119,12 @@ static double server_cpu_seconds(void) {
 static double settled_cpu_seconds(void) {
     usleep(settle_us);
     return server_cpu_seconds();
+}
+
+/* The CPU time of the first server's main thread, at most one tick old; 0 without -b or without the kernel's statistics. */
+static double busy_seconds(void) {
+    char text[LINE_MAX_BYTES] = "";
+    return measures_busy && pread(schedstat, text, sizeof text - 1, 0) > 0 ? atof(text) * 1e-9 : 0;
 }
 
 static int compare_floats(const void *a, const void *b) {
@@ -247,6 +255,7 @@ static void send_batch(struct connection *conn) {
         for (int digit = KEY_BYTES; digit--; number /= 10) key_positions[i][digit] = (char)('0' + number % 10);
     }
     counter += (uint64_t)depth;
+    conn->busy_at = busy_seconds();
     conn->sent_at = seconds_of(CLOCK_MONOTONIC);
     if (reconnects) {
         close_connection(conn);
@@ -256,8 +265,9 @@ static void send_batch(struct connection *conn) {
 }
 
 int main(int argc, char **argv) {
-    double max_seconds = RUN_MAX_SECONDS, max_cpu_seconds = 0;
-    for (int option; (option = getopt(argc, argv, "tl:nrs:c:w:")) != -1;) {
+    double max_seconds = RUN_MAX_SECONDS, max_cpu_seconds = 0, busiest = 0;
+    for (int option; (option = getopt(argc, argv, "btl:nrs:c:w:")) != -1;) {
+        if (option == 'b') measures_busy = 1;
         if (option == 't') load_openssl();
         if (option == 'l') login = optarg;
         if (option == 'n' || option == 'r') reconnects = 1, resumes = option == 'r';
@@ -268,6 +278,9 @@ int main(int argc, char **argv) {
     }
     if (argc - optind != 9) fail("load", "nine arguments are needed");
     argv += optind;
+    char path[LINE_MAX_BYTES];
+    snprintf(path, sizeof path, "/proc/%ld/schedstat", atol(argv[0]));
+    if (measures_busy) schedstat = open(path, O_RDONLY);
     for (char *pid = strtok(argv[0], ","); pid; pid = strtok(NULL, ","))
         if (servers_count == SERVERS_MAX_COUNT || clock_getcpuclockid((pid_t)atol(pid), &server_clocks[servers_count++]))
             fail("the server's clock", "there is no such process");
@@ -309,6 +322,8 @@ int main(int argc, char **argv) {
             if (!read_replies(conn)) continue;
             double now = seconds_of(CLOCK_MONOTONIC);
             latencies[done++] = (float)(now - conn->sent_at);
+            double busy = busy_seconds() - conn->busy_at;
+            if (busy > busiest) busiest = busy;
             if (pause) usleep((useconds_t)pause);
             if (sent == batches || stopped || now - start > max_seconds) continue;
             if (max_cpu_seconds && server_cpu_seconds() - server_start > max_cpu_seconds) continue;
@@ -320,6 +335,7 @@ int main(int argc, char **argv) {
     double server_seconds = settled_cpu_seconds() - server_start;
     qsort(latencies, (size_t)done, sizeof *latencies, compare_floats);
     printf("{\"requests\": %ld, \"seconds\": %.9f, \"cpu_seconds\": %.9f, ", done * depth, seconds, server_seconds);
+    printf("\"busiest_seconds\": %.9f, ", busiest);
     printf("\"own_cpu_seconds\": %.9f, \"median_seconds\": %.9f, \"p99_seconds\": %.9f, \"longest_seconds\": %.9f}\n", own_seconds,
            latencies[done / 2], latencies[done * 99 / 100], latencies[done - 1]);
     return 0;

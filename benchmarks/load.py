@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from benchmarks.processes import Server
 
 _PING_EVERY_US = 5000
-_PINGS_MAX_COUNT = 200_000
+_PROBES_MAX_COUNT = 1_000_000
 _seeds = itertools.count(1)
 
 
@@ -41,6 +41,7 @@ class Result(msgspec.Struct, frozen=True):
         median_seconds: median latency of a complete batch.
         p99_seconds: 99th percentile latency of a complete batch.
         longest_seconds: maximum latency of a complete batch.
+        busiest_seconds: the most CPU time that the server's main thread used during one request of `probe`.
     """
 
     requests: int
@@ -50,6 +51,7 @@ class Result(msgspec.Struct, frozen=True):
     median_seconds: float
     p99_seconds: float
     longest_seconds: float
+    busiest_seconds: float
 
     @property
     def per_second(self) -> float:
@@ -129,13 +131,18 @@ def set_microseconds(servers: Sequence[Server], count: int, until: Callable[[], 
 
 def longest_wait(server: Server, work: Callable[[], object]) -> float:
     """Return the maximum latency, in seconds, of PINGs sent every 5 ms while ``work`` runs."""
-    pings, _ = _start([server], 1, 1, _PINGS_MAX_COUNT, 1, _PING_EVERY_US, "PING")
+    return probe(server, work, "PING", _PING_EVERY_US).longest_seconds
+
+
+def probe(server: Server, work: Callable[[], object], request: str, pause_us: int, access: Access = _PLAIN) -> Result:
+    """Repeat a request on one connection while ``work`` runs, with a pause after each reply."""
+    process, _ = _start([server], 1, 1, _PROBES_MAX_COUNT, 1, pause_us, request, ["-b", *access.options()])
     try:
         work()
     finally:
-        pings.terminate()
-        result = _finish(pings)
-    return result.longest_seconds
+        process.terminate()
+        result = _finish(process)
+    return result
 
 
 def _start(

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 REDIS_PROGRAM = os.environ.get("REDIS8_SERVER") or "redis-server"
 TWISTD = str(Path(sys.executable).with_name("twistd"))
+ENDED = "ended"  # the message of the SystemExit after SIGTERM
 SERVER_CORE = 0
 CLIENT_CORE = min(1, (os.cpu_count() or 1) - 1)
 # Work counts as finished when the servers use less than this share of a core for this long.

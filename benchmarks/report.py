@@ -30,6 +30,7 @@ class Row(msgspec.Struct):
     wanted: float | None
     at_most: bool = False
     is_detail: bool = False
+    note: str = ""
 
     @property
     def verdict(self) -> str:
@@ -103,10 +104,13 @@ def print_figures(figures: list[Measurement], markdown: bool) -> None:
 def print_table(rows: list[Row], markdown: bool = False) -> None:
     """Print the rows, optionally as Markdown."""
     columns = ["figure", "ours", "peer or wanted", "ratio", "wanted", "verdict"]
+    columns += ["note"] if any(row.note for row in rows) else []
     table, lines = Table(*columns), []
     for row in rows:
         wanted = "" if row.wanted is None else f"{row.wanted:g}"
-        lines.append([row.what, f"{row.ours:,.2f}", f"{row.peer:,.2f}", f"{row.ratio:.2f}", wanted, row.verdict])
+        lines.append(
+            [row.what, f"{row.ours:,.2f}", f"{row.peer:,.2f}", f"{row.ratio:.2f}", wanted, row.verdict, row.note][: len(columns)]
+        )
         table.add_row(*lines[-1])
     if markdown:
         _print_markdown(columns, lines)

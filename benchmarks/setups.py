@@ -92,7 +92,7 @@ def running(setup: Setup, peers_max: int | None = None) -> Iterator[dict[str, li
     """
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
         directory = Path(name)
-        _create_credentials(setup, directory)
+        create_credentials(setup, directory)
         systems = {build: stack.enter_context(_hypercache(setup, directory, twistd)) for build, twistd in builds().items()}
         for peer, program in list(installed_peers().items())[:peers_max]:
             systems[peer] = stack.enter_context(primary_with_replicas(setup, directory, program))
@@ -109,7 +109,8 @@ def primary_first(setup: Setup, nodes: list[Server], store: str = "0") -> list[S
     return sorted(nodes, key=lambda each: setup.client(each).execute_command("CLUSTER", "MYID") != primary)
 
 
-def _create_credentials(setup: Setup, directory: Path) -> None:
+def create_credentials(setup: Setup, directory: Path) -> None:
+    """Write the keys and certificates that a set-up needs."""
     commands: list[list[object]] = [["keygen", directory / "keys"]] if setup.production else []
     if setup.tls:
         commands.append(["certs", "ca", "--dir", directory])
@@ -118,8 +119,8 @@ def _create_credentials(setup: Setup, directory: Path) -> None:
         subprocess.run([Path(sys.executable).with_name("hypercache"), *map(str, words)], check=True, capture_output=True)
 
 
-@contextmanager
-def _hypercache(setup: Setup, directory: Path, twistd: str) -> Iterator[list[Server]]:
+def node_settings(setup: Setup, directory: Path) -> list[str]:
+    """Return the settings of our nodes, for `benchmarks.clusters.cluster`. ``directory`` has the credentials."""
     settings = [f"cluster.sharding={setup.sharding}"] if setup.sharding else []
     if setup.production or setup.log:
         settings.append("persistence.mode=log")
@@ -128,20 +129,25 @@ def _hypercache(setup: Setup, directory: Path, twistd: str) -> Iterator[list[Ser
     if setup.tls:
         for section in ("resp_tls", "cluster_tls")[: setup.nodes]:
             settings += [f"{section}.certificate={directory}/node-{{id}}.pem", f"{section}.key={directory}/node-{{id}}.key"]
+    if setup.tls and setup.nodes > 1:
+        settings += [f"cluster_tls.ca={directory}/ca.pem", f"cluster.id={_CLUSTER_ID}", "node.id={id}"]
+    return settings
+
+
+@contextmanager
+def _hypercache(setup: Setup, directory: Path, twistd: str) -> Iterator[list[Server]]:
+    settings = node_settings(setup, directory)
     if setup.nodes == 1:
         with node(*(word for each in settings for word in ("--set", each.format(id=1))), twistd=twistd) as server:
             yield [server]
         return
-    if setup.tls:
-        settings += [f"cluster_tls.ca={directory}/ca.pem", f"cluster.id={_CLUSTER_ID}", "node.id={id}"]
     settings.append("resp.stores=" + ",".join(f"{number}={level}" for level, number in LEVEL_DATABASES.items()))
     with cluster(setup.nodes, *settings, twistd=twistd) as ours:
         yield ours.nodes
 
 
-@contextmanager
-def primary_with_replicas(setup: Setup, directory: Path, program: str) -> Iterator[list[Server]]:
-    """Run a Redis or Valkey primary and its replicas. ``directory`` has the certificates."""
+def peer_options(setup: Setup, directory: Path) -> list[str]:
+    """Return the options of a Redis or Valkey server. ``directory`` has the certificates."""
     options = ["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0"]
     if setup.production:
         options += ["--requirepass", PASSWORD, "--masterauth", PASSWORD]
@@ -150,6 +156,13 @@ def primary_with_replicas(setup: Setup, directory: Path, program: str) -> Iterat
     if setup.tls:
         options += ["--tls-cert-file", f"{directory}/node-1.pem", "--tls-key-file", f"{directory}/node-1.key"]
         options += ["--tls-ca-cert-file", f"{directory}/ca.pem", "--tls-auth-clients", "no", "--tls-replication", "yes"]
+    return options
+
+
+@contextmanager
+def primary_with_replicas(setup: Setup, directory: Path, program: str) -> Iterator[list[Server]]:
+    """Run a Redis or Valkey primary and its replicas. ``directory`` has the certificates."""
+    options = peer_options(setup, directory)
     with ExitStack() as stack:
         servers: list[Server] = []
         for _ in range(setup.nodes):

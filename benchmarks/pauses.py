@@ -1,0 +1,148 @@
+"""The longest wait of a client that sends one GET per millisecond during background work, beside Valkey.
+
+`benchmarks.pause_table` has the cases. A ratio above 1 misses the target, which is 25 ms or the peer's wait.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import ExitStack
+from itertools import product
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+import click
+import msgspec
+import redis
+
+from benchmarks import load
+from benchmarks.cases import LARGE, SMALL
+from benchmarks.pause_systems import systems
+from benchmarks.pause_table import KINDS, WORKS, Data
+from benchmarks.processes import ENDED
+from benchmarks.report import Row
+from benchmarks.setups import Setup, installed_peers
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Sequence
+
+    from benchmarks.pause_systems import System
+
+ROUNDS_COUNT: Final = 1
+TARGET_MS: Final = 25.0
+_SIZE: Final = 1_000_000
+_QUICK_SIZE: Final = 10_000
+_PAUSE_US: Final = 1000
+_REPAIR_KEYS_PER_SECOND: Final = 100_000
+"""The rate of the default interval at the default size."""
+
+_SETUPS: Final = {"one": Setup(1, sharding="off", log=True), "three": Setup(3, sharding="off", log=True)}
+_SHAPES: Final = (SMALL, LARGE)
+_NO_DATA: Final = Data("string", SMALL, 0)
+
+
+class Case(msgspec.Struct, frozen=True):
+    """A kind of work on some data, in a set-up."""
+
+    setup: str
+    data: Data
+    work: str
+
+    @property
+    def has_peer(self) -> bool:
+        """Whether Valkey has a counterpart."""
+        return WORKS[self.work].has_peer and KINDS[self.data.kind].has_peer
+
+    def __str__(self) -> str:
+        data = f" {self.data.shape} {self.data.kind} ({self.data.size:,})" if self.data.size else ""
+        return f"{self.setup}{data} {self.work}"
+
+
+class Pause(msgspec.Struct, frozen=True):
+    """The longest wait, and what is known of its cause. The wait is infinite if the case has failed."""
+
+    wait_ms: float
+    note: str
+
+
+def selected(only: Sequence[str], size: int) -> list[Case]:
+    """Return the cases in the order in which they run. ``only`` restricts each dimension of which it names a part."""
+    dimensions: tuple[Collection[str], ...] = (_SETUPS, KINDS, _SHAPES, WORKS)
+    parts = [part for each in dimensions for part in each]
+    if unknown := set(only).difference(parts):
+        raise click.UsageError(f"There is no part {', '.join(sorted(unknown))}, but: {', '.join(parts)}.")
+    setups, kinds, shapes, works = ([part for part in each if part in only] or list(each) for each in dimensions)
+    names_data = bool({*KINDS, *_SHAPES} & set(only))
+    cases = []
+    for setup in setups:
+        possible = {name: WORKS[name] for name in works if WORKS[name].nodes_min <= _SETUPS[setup].nodes}
+        for kind, shape, (name, work) in product(kinds, shapes, possible.items()):
+            data = Data(kind, shape, size // work.share)
+            if work.applies and work.applies(data):
+                cases.append(Case(setup, data, name))
+        cases += [
+            Case(setup, _NO_DATA, name) for name, work in possible.items() if not work.applies and (name in only or not names_data)
+        ]
+    return cases
+
+
+def run(rounds: int, quick: bool, only: Sequence[str] = (), size: int | None = None) -> list[Row]:
+    """Return one row per case, with the medians of the rounds and the note of the worst."""
+    size = size or (_QUICK_SIZE if quick else _SIZE)
+    cases = selected(only, size)
+    print(f"The longest waits in ms. The peer is {next(iter(installed_peers()))}.")
+    results = [list(_measure_all(cases, max(1.0, size / _REPAIR_KEYS_PER_SECOND))) for _ in range(rounds)]
+    return [row_of(case, *zip(*each, strict=True)) for case, *each in zip(cases, *results, strict=True)]
+
+
+def row_of(case: Case, ours: Sequence[Pause], peers: Sequence[Pause | None]) -> Row:
+    """Compare our waits with the target. A peer that has failed does not raise it."""
+    wait = median(each.wait_ms for each in ours)
+    peer = median([each.wait_ms for each in peers if each and math.isfinite(each.wait_ms)] or [math.nan])
+    note = max(ours, key=lambda each: each.wait_ms).note
+    if math.isnan(peer):
+        return Row(f"{case}, no peer", wait, TARGET_MS, wait / TARGET_MS, 1.0, at_most=True, note=note)
+    return Row(str(case), wait, peer, wait / max(TARGET_MS, peer), 1.0, at_most=True, note=note)
+
+
+def _measure_all(cases: Sequence[Case], repair_seconds: float) -> Iterator[tuple[Pause, Pause | None]]:
+    """Yield our pause and the peer's for each case. Servers and data are kept for the next case if possible."""
+    running: Setup | None = None
+    held: dict[System, Data] = {}
+    with ExitStack() as stack:
+        for case in cases:
+            work = WORKS[case.work]
+            setup = msgspec.structs.replace(_SETUPS[case.setup], tls=work.tls)
+            if setup != running:
+                stack.close()
+                both, running, held = stack.enter_context(systems(setup, repair_seconds)), setup, {}
+            pauses = [_measure(case, system, held) for system in both[: 1 + case.has_peer]]
+            click.echo(f"{case}: " + " | ".join(f"{each.wait_ms:.0f} ms ({each.note})" for each in pauses), err=True)
+            if work.changes_servers or any(math.isinf(each.wait_ms) for each in pauses):
+                running = None
+            yield pauses[0], pauses[1] if case.has_peer else None
+
+
+def _measure(case: Case, system: System, held: dict[System, Data]) -> Pause:
+    """Run a case on one system. ``held`` has the data that each system has."""
+    work, data = WORKS[case.work], case.data
+
+    def run_to_end() -> None:
+        work.run(system, data)
+        system.rest()
+
+    try:
+        if held.pop(system, None) != data:
+            data.create(system)
+        if not work.changes_data:
+            held[system] = data
+        if work.before:
+            work.before(system, data)
+        system.prepare()
+        result = load.probe(system.servers[0], run_to_end, "GET probe", _PAUSE_US, system.access)
+        events = "".join(f", {name} {ms}" for name, ms in system.latency_events().items())
+    except (SystemExit, redis.RedisError, OSError) as cause:
+        if str(cause) == ENDED:
+            raise
+        return Pause(math.inf, f"failed: {cause}")
+    return Pause(result.longest_seconds * 1e3, f"CPU {result.busiest_seconds * 1e3:.0f}{events}")
