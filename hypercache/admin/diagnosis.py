@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.admin._forwarding import forwarding_findings
 from hypercache.admin._limits import (
     DOCTOR_DISK_FREE_SHARE,
     DOCTOR_EXPIRY_SECONDS,
@@ -12,7 +13,6 @@ from hypercache.admin._limits import (
     HEALTH_EXPIRY_SECONDS,
 )
 from hypercache.admin._losses import store_list
-from hypercache.admin.forwarding import forwarding_findings
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hypercache.admin.forwarding import forwarding_report
+from hypercache.admin._forwarding import forwarding_report
 from hypercache.admin.traffic import Traffic, TrafficHistory
 from tests.admin.test_diagnosis import findings, member
 

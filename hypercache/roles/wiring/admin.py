@@ -9,6 +9,7 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
+from hypercache.admin._forwarding import forwarding_report
 from hypercache.admin.cluster_report import ClusterReport
 from hypercache.admin.dashboard.access import Logins
 from hypercache.admin.dashboard.api import Api, DataAccess
@@ -16,7 +17,6 @@ from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.member import link_rows
 from hypercache.admin.dashboard.site import serve_dashboard
 from hypercache.admin.diagnosis import SHARED_SETTINGS
-from hypercache.admin.forwarding import forwarding_report
 from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
