@@ -57,7 +57,7 @@ DIFFERENCES = {
     "hotkeys|start": "tracks the commands that this node runs, and [slows it down](../guide/operating.md#hot-keys) meanwhile",
     "hrandfield": "with a negative count returns at most 2^24 fields; SRANDMEMBER and ZRANDMEMBER have the same limit",
     "hsetex": "also has Valkey's NX and XX, which concern the key",
-    "latency|latest": "reports command and expiry events",
+    "latency|latest": "has an event for [each kind of work](../guide/operating.md#pauses) that can pause a node",
     "memory|usage": "is an [estimate](../internals/memory.md#memory-usage), and SAMPLES has no effect",
     "migrate": "finds its keys on any node, and resends a key that changes during the transfer",
     "module|list": "has the modules that [plug-ins](../guide/plugins.md) declare, and MODULE LOAD is refused. "

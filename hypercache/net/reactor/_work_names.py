@@ -52,7 +52,8 @@ def work_name(frame: FrameType | None, plugin_packages: Collection[str]) -> str:
     """Return the name of the innermost module that has one. The code that an installed plug-in calls counts as that plug-in."""
     name = ""
     while frame is not None:
-        module = str(frame.f_globals.get("__name__"))
+        # The other thread may have run meanwhile, and cleared the frame.
+        module = str((frame.f_globals or {}).get("__name__"))
         package = module.removeprefix(_PLUGINS).partition(".")[0]
         if package in plugin_packages:
             return f"plugin-{package}"
