@@ -149,8 +149,9 @@ class Gateway:
             former_id="" if position is None else position[0],
             settings=self._settings,
             rng=self._rng,
-            reactor=self._clock,
+            now=self._clock.seconds,
             on_copy=self._on_copy,
+            reactor=self._clock,
         )
         for each in self._replicas:
             if each.client is None and each.address == replica.address:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
 
+from hypercache.external_replicas._libraries import CheckedLibraries
 from hypercache.external_replicas._limits import REPLICA_OPEN_SECONDS, REPLICA_TIMEOUT_SECONDS
 from hypercache.external_replicas.encoder import COMMANDS, FIELD_TTLS, JSON, LATE_FIELD_TTLS
 from hypercache.external_replicas.full_copy import END_MARK_BYTES, FullCopy
-from hypercache.external_replicas.libraries import CheckedLibraries
 from hypercache.external_replicas.stream import ReplicationStream
 from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.protocol import OutputProducer
@@ -67,6 +67,7 @@ class Replica(OutputProducer):
         replication_id: names its stream; empty for SYNC, whose client acknowledges nothing and cannot continue.
         former_id: the replication id in its PSYNC; empty for SYNC.
         on_copy: called when its full copy begins.
+        reactor: has the threads that wait for the trial loads of libraries. Without one, they block.
     """
 
     def __init__(
@@ -79,8 +80,9 @@ class Replica(OutputProducer):
         former_id: str = "",
         settings: Settings,
         rng: random.Random,
-        reactor: IReactor,
+        now: Callable[[], float],
         on_copy: Callable[[Replica], None],
+        reactor: IReactor | None = None,
     ) -> None:
         self.phase = Phase.CHECKING
         self.client: ClientProtocol | None = client
@@ -91,11 +93,11 @@ class Replica(OutputProducer):
         self._source = source
         self._settings = settings
         self._rng = rng
-        self._now = reactor.seconds
+        self._now = now
         self._on_copy = on_copy
         self._lineage, self._databases = source.lineage, source.databases()
         check = LibraryCheck(_dialect_of(handshake, is_tool=not replication_id and not handshake.port))
-        self._libraries = CheckedLibraries(check, reactor, self.name, self._on_libraries_checked)
+        self._libraries = CheckedLibraries(check, now, reactor, self.name, self._on_libraries_checked)
         self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, {}, settings.resp.replica_backlog)
         self._subscriber: Subscriber | None = None

@@ -127,7 +127,7 @@ class StoreSnapshot(Protocol):
     def is_finished(self) -> bool:
         """Whether all entries have been read."""
 
-    def read(self, size: int, timer: Callable[[], float]) -> tuple[int, bytes]:
+    def read(self, size: int, timer: Callable[[], float] = ...) -> tuple[int, bytes]:
         """Return a number of keys, and up to ``size`` further bytes of their RDB entries, within a time slice."""
 
 

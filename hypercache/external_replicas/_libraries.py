@@ -29,11 +29,14 @@ class CheckedLibraries:
         checking_since: when the running check began; None if there is none.
     """
 
-    def __init__(self, check: LibraryCheck, reactor: IReactor, replica: str, on_checked: Callable[[], None]) -> None:
+    def __init__(
+        self, check: LibraryCheck, now: Callable[[], float], reactor: IReactor | None, replica: str, on_checked: Callable[[], None]
+    ) -> None:
         self.codes: dict[str, bytes] = {}
         self.errors: dict[str, str] = {}
         self.checking_since: float | None = None
         self._check = check
+        self._now = now
         self._reactor = reactor
         self._replica = replica
         self._on_checked = on_checked
@@ -43,19 +46,18 @@ class CheckedLibraries:
         """Check the libraries if they have been replaced. During a check this does nothing, so call it periodically."""
         if libraries is self._known or self.checking_since is not None:
             return
-        self._known, self.checking_since = libraries, self._reactor.seconds()
-        if libraries:
-            self._reactor.callInThread(self._run_check, {name: each.code for name, each in libraries.items()})
+        self._known, self.checking_since = libraries, self._now()
+        codes = {name: each.code for name, each in libraries.items()}
+        if codes and (reactor := self._reactor) is not None:
+            reactor.callInThread(lambda: reactor.callFromThread(self._finish, codes, self._errors_of(codes)))
         else:
-            self._finish({}, {})
+            self._finish(codes, self._errors_of(codes))
 
-    def _run_check(self, codes: dict[str, bytes]) -> None:
-        """Run in a thread."""
+    def _errors_of(self, codes: dict[str, bytes]) -> dict[str, str]:
         try:
-            errors = self._check.errors(codes)
+            return self._check.errors(codes) if codes else {}
         except Exception as cause:  # noqa: BLE001 - the replica must not wait forever
-            errors = dict.fromkeys(codes, f"the trial in Lua 5.1 failed: {cause!r}")
-        self._reactor.callFromThread(self._finish, codes, errors)
+            return dict.fromkeys(codes, f"the trial in Lua 5.1 failed: {cause!r}")
 
     def _finish(self, codes: dict[str, bytes], errors: dict[str, str]) -> None:
         for name, reason in sorted(errors.items() - self.errors.items()):
