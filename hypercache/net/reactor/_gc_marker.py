@@ -4,4 +4,4 @@ from __future__ import annotations
 
 
 def mark_collection(phase: str, info: dict[str, int]) -> None:
-    """Do nothing, as one of `gc.callbacks`. A thread that has waited for the GIL during the collection gets it in this call."""
+    """Do nothing, as the first of `gc.callbacks`. A thread that has waited for the GIL during the collection gets it here."""

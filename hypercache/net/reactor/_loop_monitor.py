@@ -61,7 +61,7 @@ class LoopMonitor:
         arguments = threading.get_ident(), plugin_packages
         self._thread = threading.Thread(target=self._sample, args=arguments, name="hypercache-pauses", daemon=True)
         self._thread.start()
-        gc.callbacks.append(mark_collection)
+        gc.callbacks.insert(0, mark_collection)
 
     def stop(self) -> None:
         """End the thread."""

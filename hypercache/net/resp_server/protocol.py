@@ -549,8 +549,9 @@ class ClientFactory(Factory):
     def sample_rates(self) -> None:
         """Sample the command and byte counters for the instantaneous rates."""
         server = self.server
-        counts = server.stats.commands_processed, self.bytes_in, self.bytes_out, *server.stats.cycles()
-        server.stats.rates.sample(int(self.wall() * 1000), *counts)
+        now_ms = int(self.wall() * 1000)
+        server.stats.rates.sample(now_ms, server.stats.commands_processed, self.bytes_in, self.bytes_out)
+        server.stats.loop_rates.sample(now_ms, *server.stats.cycles())
 
     def __iter__(self) -> Iterator[ClientProtocol]:
         clients = list(self.clients.values())

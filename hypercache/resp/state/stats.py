@@ -31,7 +31,8 @@ class ServerStats:
         self.protocol_errors = 0
         self.throttled_writes = 0  # the times that a write has waited for `hypercache.resp.contracts.Throttle`
         self.processed = 0  # commands run, excluding those that the compiled engines have not reported yet
-        self.rates = Rates("commands", "input", "output", "cycles", "cycle_ns")  # recent per-second rates
+        self.rates = Rates("commands", "input", "output")  # recent per-second rates
+        self.loop_rates = Rates("cycles", "cycle_ns")  # the same of `cycles`
         self.loop: LoopStats | None = None  # None without a real event loop
         # Key density estimated by the last SCAN in a cluster, by store name and client kind. For cluster clients (True) it covers
         # only this node's keys.

@@ -22,9 +22,11 @@ GUIDE = Path(__file__).parents[3] / "docs/guide/operating.md"
 def monitor(request, monkeypatch):
     monkeypatch.setattr(_cycle_clock, "COMPILED", request.param)
     found = LoopMonitor()
+    gc.callbacks.append(other_callback := lambda *_: None)
     found.start({"greeter"})
     yield found
     found.stop()
+    gc.callbacks.remove(other_callback)
 
 
 def hold(monitor, module, step, samples=3):

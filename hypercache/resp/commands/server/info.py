@@ -162,7 +162,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
 
 def _event_loop(server: ServerContext) -> Mapping[str, int]:
     """Return the fields of Valkey about the event loop. Durations are in microseconds."""
-    (cycles, total_ns), rates = server.stats.cycles(), server.stats.rates
+    (cycles, total_ns), rates = server.stats.cycles(), server.stats.loop_rates
     return {
         "eventloop_cycles": cycles,
         "eventloop_duration_sum": total_ns // 1000,
