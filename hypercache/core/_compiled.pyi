@@ -105,6 +105,7 @@ class ChangedKeys:
     watched: dict[bytes, Callable[[], None]]
     on_added: Callable[[bytes, int], None] | None
     on_first: Callable[[], None] | None
+    ignores_floors: bool
     @property
     def count(self) -> int: ...
     def limit_to(self, slots: bytes) -> None: ...

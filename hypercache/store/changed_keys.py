@@ -24,6 +24,7 @@ class ChangedKeys:
         watched: by key, a function to call when it may have changed. It runs during the change, so it must not use the table.
         on_added: called in the same way with each newly recorded key and the size of its record in bytes; None for no call.
         on_first: called in the same way at the first change after `take`; None for no call.
+        ignores_floors: whether the removal of the records at or below a floor counts as no change.
     """
 
     def __init__(self, prefixes: list[bytes], limit: int) -> None:
@@ -31,6 +32,7 @@ class ChangedKeys:
         self.watched: dict[bytes, Callable[[], None]] = {}
         self.on_added: Callable[[bytes, int], None] | None = None
         self.on_first: Callable[[], None] | None = None
+        self.ignores_floors = False
         self._slots: bytes | None = None
         self._prefixes = tuple(prefixes)
         self._limit = limit

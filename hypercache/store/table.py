@@ -493,9 +493,10 @@ class Table:
         feeds = self.feed_keys or ()
         return feeds if self.changed_keys is None else (self.changed_keys, *feeds)
 
-    def _note_all_changed(self) -> None:
+    def _note_all_changed(self, *, by_floor: bool = False) -> None:
         for recorder in self._recorders():
-            recorder.lose()
+            if not (by_floor and recorder.ignores_floors):
+                recorder.lose()
 
     def freeze(self) -> Frozen:
         """Return a snapshot of the records."""
@@ -507,7 +508,7 @@ class Table:
 
     def sift(self, floor: int) -> None:
         """Remove all records whose stamp is not above ``floor``."""
-        self._note_all_changed()
+        self._note_all_changed(by_floor=True)
         for key in [row[0] for row in self._rows() if row[3] <= floor]:
             self.delete(key)
 

@@ -68,6 +68,17 @@ def test_count_is_that_of_distinct_keys_and_negative_after_a_flush_or_an_overflo
     assert recorder.count == -1
 
 
+def test_recorder_that_ignores_floors_keeps_its_keys_until_the_table_is_emptied(table, new_recorder):
+    recorder = new_recorder()
+    recorder.ignores_floors = True
+    floor = table.next_stamp()
+    table.put(b"a", b"v", 0, table.next_stamp())
+    table.sift(floor)
+    assert list(recorder.take()) == [b"a"]
+    table.empty()
+    assert recorder.take() is None
+
+
 @pytest.mark.parametrize("changes", [("put", "put", "empty"), ("empty", "put", "empty")])
 def test_on_first_is_called_once_between_two_takes(table, new_recorder, changes):
     recorder, calls = new_recorder(), []

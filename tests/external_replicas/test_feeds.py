@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.changes.apply import Applier
 from hypercache.cluster_state.commands import SetMemberState, SetWeight, proposal
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import FeedError
@@ -83,6 +84,26 @@ def test_key_that_the_new_primary_removes_during_the_handover_is_deleted():
     store_of(cluster, primary_of(cluster, key)).delete(key)
     cluster.stop(2)
     assert (replica.get(key), replica.full_copies) == (None, 1)
+
+
+def test_node_that_learns_of_an_old_flush_during_its_handover_causes_no_full_copy(monkeypatch):
+    cluster = sharded(3)
+    key = cluster.key_of(2)
+    cluster.ask(1, "FLUSHALL")
+    replica = following(cluster)
+    cluster.ask(1, "SET", key, 1)
+    cluster.stop(2)
+    monkeypatch.setattr(Applier, "_apply_flush", lambda *_: None)
+    monkeypatch.setattr(Handover, "_on_response", lambda handover, source, *_: handover._schedule_retry(source))
+    cluster.start(2)
+    cluster.wait(lambda: primary_of(cluster, key) == primary_of(cluster, key, 2) == 2)
+    assert not store_of(cluster, 2).floor
+    store_of(cluster, 2).apply_flush(store_of(cluster, 1).floor)
+    cluster.run(0.1)
+    monkeypatch.undo()
+    cluster.ask(1, "INCR", key)
+    assert_equal(cluster, replica)
+    assert replica.full_copies == 1
 
 
 def test_key_that_only_the_new_primary_has_expired_is_deleted():

@@ -15,6 +15,7 @@ cdef class ChangedKeys:
     cdef readonly list prefixes
     cdef public dict watched
     cdef public object on_added, on_first
+    cdef public bint ignores_floors
     cdef bytes wanted_slots
     # 1 for each byte with which a recorded key can start. Most other keys need no further comparison.
     cdef uint8_t[256] first_bytes
@@ -141,13 +142,14 @@ cdef void note_for_feeds(Table table, Record* record) noexcept:
         recorder.add(record)
 
 
-cdef inline void note_all_changed(Table table) noexcept:
+cdef inline void note_all_changed(Table table, bint by_floor=False) noexcept:
     cdef ChangedKeys recorder
-    if table.changed_keys is not None:
+    if table.changed_keys is not None and not (by_floor and table.changed_keys.ignores_floors):
         table.changed_keys.lose()
     if table.feed_keys is not None:
         for recorder in table.feed_keys:
-            recorder.lose()
+            if not (by_floor and recorder.ignores_floors):
+                recorder.lose()
 
 
 cdef int note_slot_changed(Table table, Node* node) except -1:

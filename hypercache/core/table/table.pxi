@@ -648,7 +648,7 @@ cdef class Table:
         cdef DetachedTree tree
         cdef uint64_t clock = floor >> 64
         cdef uint64_t origin = floor & 0xFFFFFFFFFFFFFFFF
-        note_all_changed(self)
+        note_all_changed(self, True)
         for tree in self.flushed:
             if clock > tree.floor_clock or (clock == tree.floor_clock and origin > tree.floor_origin):
                 tree.floor_clock, tree.floor_origin = clock, origin

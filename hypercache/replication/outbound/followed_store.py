@@ -130,6 +130,8 @@ class FollowedStore:
             if unserved:
                 waiting.append(gain._replace(slots=unserved))
         self._gains = waiting
+        if moves:
+            self._follow_slots()
         return moves
 
     def take(self, now: float) -> list[bytes]:
@@ -183,6 +185,8 @@ class FollowedStore:
     def _follow_slots(self) -> None:
         slots, keyspace = self.assigned | self._claimed, self._placement.keyspace
         self._recorder.limit_to(slots.to_bytes(SLOTS))
+        # A node that returns may learn of an old flush only during the handover. Its first claim then has the right floor.
+        self._recorder.ignores_floors = not self._claimed and not self._placement.is_quorum(self.name)
         store = keyspace.named(self.name) if self._is_whole else keyspace.stores.get(self.name)
         if not slots:
             self.detach()
