@@ -24,6 +24,8 @@ REMOTE_STEP_LISTED_COUNT: Final = 1024
 REMOTE_STEP_PAUSE_FACTOR: Final = 3
 REMOTE_STEP_PAUSE_MIN_SECONDS: Final = 0.002
 REMOTE_STEP_PAUSE_MAX_SECONDS: Final = 0.1
+# An unsharded store is copied in steps if more keys are in slots of which the standby has nothing, as in a first copy.
+REMOTE_ATOMIC_MISSING_COUNT: Final = 8192
 # A slot with more than 1/N of its store's keys is copied last.
 REMOTE_LARGE_SLOT_SHARE: Final = 1024
 REMOTE_REPAIR_SECONDS: Final = 600.0

@@ -9,7 +9,7 @@ import pytest
 from hypercache.remote import _limits
 from hypercache.remote.source.copied_store import CopiedStore
 from hypercache.remote.source.sender import Sender
-from tests.harness.regions import regions
+from tests.harness.regions import LISTEN, regions
 from tests.remote.pairs import ask, catch_up, remote
 
 pytestmark = pytest.mark.slow
@@ -65,4 +65,22 @@ def test_findings_that_arrive_together_are_applied_one_by_one(source_and_standby
     catch_up(source)
     assert len(times) > 50
     assert min(later - earlier for earlier, later in pairwise(times)) > _limits.REMOTE_STEP_PAUSE_MIN_SECONDS / 2
+    assert standby.counts() == [2000]
+
+
+@pytest.mark.parametrize(("limit", "is_split"), [(2000, False), (1999, True)])
+def test_first_copy_of_an_unsharded_store_with_many_keys_has_small_steps(monkeypatch, limit, is_split) -> None:
+    source, standby = regions(1, 1, settings=(LISTEN, "cluster.sharding=off"))
+    assert ask(source, "MSET", *(word for number in range(2000) for word in (f"key:{number}", "v" * 500))) == b"OK"
+    steps, release = [], CopiedStore._release
+
+    def counted(self, sent):
+        release(self, sent)
+        steps.extend([(len(sent.keys), sent.is_partial)] if sent.keys else [])
+
+    monkeypatch.setattr(CopiedStore, "_release", counted)
+    monkeypatch.setattr("hypercache.remote.source.copied_store.REMOTE_ATOMIC_MISSING_COUNT", limit)
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    catch_up(source)
+    assert (max(steps)[0] < 300, steps[0][1]) == (is_split, is_split)
     assert standby.counts() == [2000]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT, REMOTE_ATOMIC_BYTES
-from hypercache.remote._limits import REMOTE_STEP_BYTES
+from hypercache.remote._limits import REMOTE_ATOMIC_MISSING_COUNT, REMOTE_STEP_BYTES
 from hypercache.remote.messages import HASH_BYTES, Section, StoreProgress, stamp_bytes
 from hypercache.remote.source.encoder import RecordEncoder
 from hypercache.remote.source.slots import QueriedSlots, SlotStates, large_last
@@ -234,9 +234,11 @@ class CopiedStore:
     def _release(self, sent: Sent) -> None:
         """Move the keys of some ready slots into a unit. A slot is split only if it is too large, and so is a whole store."""
         slots, store = self.slots, self._store
-        is_atomic = self.is_whole and not self._is_partial
         with_keys = slots.ready & (slots.missing | flags_of(self._held))
         missing, visited, released, size, largest = slots.missing.to_bytes(SLOTS), [], [], 0, 0
+        is_atomic = self.is_whole and not self._is_partial
+        if is_atomic and store is not None:
+            is_atomic = store.count_among(missing) <= REMOTE_ATOMIC_MISSING_COUNT
         for slot in large_last(store, with_keys) if store is not None else ():
             assert store is not None
             held = self._held[slot]
