@@ -48,6 +48,8 @@ EVENTS_PER_ITERATION: Final = 512
 """The maximum number of socket events handled before timers and other readers run."""
 NESTED_CALLS_MAX_COUNT: Final = 4
 """The maximum depth of nested zero-delay calls in one iteration. Deeper calls run in the next one."""
+NESTED_CALLS_SECONDS: Final = 0.003
+"""So do those after this time. Otherwise background work that continues in a zero-delay call would get several slices in a row."""
 FREQUENT_REQUESTS_SECONDS: Final = 0.005
 """While requests arrive at shorter intervals than this, the loop waits for the next one itself.
 
@@ -382,18 +384,22 @@ class EpollReactor:
         self._serve(seconds)
         if self._urgent and self.seconds() - began > SLOW_ITERATION_SECONDS:
             self._read_urgent()
-        for _ in range(NESTED_CALLS_MAX_COUNT):
-            calls = self._soon_calls
-            if not calls:
-                break
-            self._soon_calls = []
-            for call in calls:
-                self._run(call)
+        if self._soon_calls:
+            self._run_soon_calls()
         self._serving = False
         if self._soon_calls:
             self._reschedule_soon_calls()
         if self.rest.is_on:
             self.rest.poll()
+
+    def _run_soon_calls(self) -> None:
+        end = self.seconds() + NESTED_CALLS_SECONDS
+        for _ in range(NESTED_CALLS_MAX_COUNT):
+            calls, self._soon_calls = self._soon_calls, []
+            for call in calls:
+                self._run(call)
+            if not self._soon_calls or self.seconds() >= end:
+                break
 
     def _reschedule_soon_calls(self) -> None:
         calls, self._soon_calls = self._soon_calls, []

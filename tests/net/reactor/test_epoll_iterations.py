@@ -40,7 +40,8 @@ class Iterations:
 
 
 @pytest.fixture
-def iteration(epoll_loop: EpollReactor) -> Iterator[Iterations]:
+def iteration(epoll_loop: EpollReactor, monkeypatch: pytest.MonkeyPatch) -> Iterator[Iterations]:
+    monkeypatch.setattr(epoll_module, "NESTED_CALLS_SECONDS", 1000.0)
     real: Any = reactor
     # Otherwise the real reactor would also run its iterations.
     real.removeReader(epoll_loop)
@@ -61,6 +62,16 @@ def test_zero_delay_calls_run_in_order_at_the_end_of_the_iteration(iteration: It
 def test_nested_zero_delay_call_runs_in_the_same_iteration(iteration: Iterations) -> None:
     iteration.run(lambda: iteration.epoll_loop.callLater(0, iteration.later, "by another"))
     assert iteration.seen == ["by another"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_nested_call_after_slow_ones_continues_in_the_real_reactor(
+    iteration: Iterations, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(epoll_module, "NESTED_CALLS_SECONDS", -1000.0)
+    iteration.run(lambda: (iteration.epoll_loop.callLater(0, iteration.later, "nested"), iteration.later("first")))
+    assert iteration.seen == ["first"]
+    await until(lambda: iteration.seen == ["first", "nested"])
 
 
 @pytest_twisted.ensureDeferred
