@@ -10,6 +10,7 @@ from hypercache.roles._limits import READY_STALLED_SECONDS
 from hypercache.roles.assembly import assemble_node
 from hypercache.roles.local_connection import LocalConnection
 from hypercache.roles.node_context import NodeContext
+from hypercache.roles.process._gc_pacer import GcPacer
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
@@ -71,6 +72,12 @@ class NodeService(Role):
             is_suspended=lambda: bool(self.clients.server.scheduler.suspended),
         )
         parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick, self._reclaimer.tick)
+        if getattr(reactor, "alone", False):
+            # The garbage collector of an embedding program is its own.
+            pacer = GcPacer(
+                timer=context.timer, used_bytes=parts.data.keyspace.used_bytes, excess_bytes=parts.server.process.excess_bytes
+            )
+            parts.maintenance.tick.subscribe(pacer.tick)
         parts.services.starting.subscribe(self._starting)
         parts.drain.closing.subscribe(self._begin_stop)
 

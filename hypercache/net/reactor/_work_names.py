@@ -19,7 +19,7 @@ WORK: Final = {
     "eviction-cycle": "store.eviction store.s3fifo raft_stores.evictions replication.remote_eviction",
     "active-defrag-cycle": "store.defragmenter",
     "lazy-free": "values.lazy_free roles.process.memory_reclaimer",
-    "garbage-collection": "net.reactor._gc_marker",
+    "garbage-collection": "net.reactor._gc_marker roles.process._gc_pacer",
     "snapshot": "persistence.stores.saver persistence.stores.snapshot",
     "log-write": "persistence roles.wiring.persistence",
     "backup": "resp.snapshots store.rdb_snapshot",

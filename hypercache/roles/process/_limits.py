@@ -20,6 +20,13 @@ HEAP_TRIM_THRESHOLD_PERCENT: Final = 10
 HEAP_TRIM_INTERVAL_SECONDS: Final = 5.0
 HEAP_TRIM_WINDOW_SECONDS: Final = 60.0
 
+# The garbage collector visits generation 1 again when that and the later collections have taken this long in total.
+GC_YOUNG_SECONDS: Final = 0.003
+# It visits all objects after this many collections of generation 1. A node must also exceed its data by both limits.
+GC_FULL_AFTER_COUNT: Final = 900
+GC_FULL_EXCESS_MIN_BYTES: Final = 16 * MIB
+GC_FULL_EXCESS_PERCENT: Final = 25
+
 # Last copies
 
 # A stopping node with the last complete copy of a slot waits this long for another replica to connect.

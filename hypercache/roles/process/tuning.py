@@ -14,7 +14,7 @@ from twisted.logger import Logger, LogLevel
 
 from hypercache.core import COMPILED
 from hypercache.errors import BackendError, ConfigurationError, PluginError, StorageError
-from hypercache.roles.process._limits import FAILED_STOP_SECONDS
+from hypercache.roles.process._limits import FAILED_STOP_SECONDS, GC_FULL_AFTER_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,7 +46,7 @@ def tune_garbage_collection() -> None:
     # 0.25 µs for each. So the young generations are collected after 25,000 net allocations, and the oldest after 22,500,000.
     gc.collect()
     gc.freeze()
-    gc.set_threshold(5000, 3, 900)
+    gc.set_threshold(5000, 3, GC_FULL_AFTER_COUNT)
 
 
 def keep_free_memory() -> None:

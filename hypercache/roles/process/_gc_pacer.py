@@ -1,0 +1,51 @@
+"""Keeps the collections of Python's garbage collector short in a node whose data has millions of tracked objects."""
+
+from __future__ import annotations
+
+import gc
+from typing import TYPE_CHECKING, Final
+
+from hypercache.roles.process._limits import (
+    GC_FULL_AFTER_COUNT,
+    GC_FULL_EXCESS_MIN_BYTES,
+    GC_FULL_EXCESS_PERCENT,
+    GC_YOUNG_SECONDS,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_NEVER: Final = 2**31 - 1
+
+
+class GcPacer:
+    """Corrects two rules of the collector.
+
+    - It counts allocations less deallocations. So the young generations grow without limit while new values replace old ones.
+    - It visits all objects once a quarter of them are new, although the data has no cycles.
+
+    Args:
+        timer: returns seconds.
+        used_bytes: returns the size of the data.
+        excess_bytes: returns the resident memory beyond the data and the size of the empty node.
+    """
+
+    def __init__(self, *, timer: Callable[[], float], used_bytes: Callable[[], int], excess_bytes: Callable[[], int]) -> None:
+        self._timer = timer
+        self._used_bytes = used_bytes
+        self._excess_bytes = excess_bytes
+        self._young_seconds = 0.0  # of the latest collection of generation 1, and of those of generation 0 since
+        self._checked_count = 0  # the collector's count of generation 2 at the last check of the memory
+
+    def tick(self) -> None:
+        """Collect the young objects, and allow a full collection only if it could free much. Call this periodically."""
+        if not gc.isenabled():
+            return
+        began, generation = self._timer(), int(self._young_seconds >= GC_YOUNG_SECONDS)
+        gc.collect(generation)
+        # After a slow collection of generation 1, the next tick has one too, so that no object is visited twice.
+        self._young_seconds = self._timer() - began + (0 if generation else self._young_seconds)
+        if (count := gc.get_count()[2]) != self._checked_count:
+            self._checked_count = count
+            limit = max(GC_FULL_EXCESS_MIN_BYTES, self._used_bytes() * GC_FULL_EXCESS_PERCENT // 100)
+            gc.set_threshold(*gc.get_threshold()[:2], GC_FULL_AFTER_COUNT if self._excess_bytes() > limit else _NEVER)
