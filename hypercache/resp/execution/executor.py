@@ -362,12 +362,9 @@ class Executor:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""
         if self._session.store.log is not None and (entry.runs_script or IS_BATCH in entry.traits):
             return True
-        throttle, watch = self._session.server.admission.throttle, self._session.server.admission.write_watch
-        if watch.is_on and watch.delays(self._session, entry):
-            return True
-        if entry.may_span and self._switch_for(entry, request) is not None:
-            return True
-        if throttle is not None and throttle.delay(self._session, entry, request) is not None:
+        watch = self._session.server.admission.write_watch
+        # Asking the watch through `_switch_for` would stop the import, although the command may not run.
+        if (watch.is_on and watch.delays(self._session, entry)) or self._switch_for(entry, request) is not None:
             return True
         if entry.is_async:
             # Only keys are routed. On a Raft store it waits for the read barrier itself, and its writes are commands of their own.
