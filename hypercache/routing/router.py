@@ -149,7 +149,7 @@ class Router:
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
-        # The results of `replica_slots` by store and replica count, and the values of their inputs.
+        # The results of `_consistent_slots` by store and replica count, and the values of their inputs.
         self._replica_slots: dict[tuple[str, int], bytes | None] = {}
         self._replica_inputs: object = None
         self._retries = RetryQueue(clock)
@@ -226,13 +226,16 @@ class Router:
         return self._ring, self._handover
 
     def replica_slots(self, store: Store) -> bytes | None:
-        """Return a slot map with 1 for the store's slots that a READONLY client may read here; None if there are none.
+        """Return a slot map with 1 for the store's slots that the compiled core may read here for a READONLY client, or None.
 
-        This is `_may_read_here` for the compiled core. It is unchanged while the ring, `halted` and `consistency_inputs` are.
+        It is unchanged while the ring, `halted` and `consistency_inputs` are.
         """
+        is_serving = store.level == ASYNC and not self.relays and not self.halted and self._ring.view.live
+        return self._consistent_slots(store) if is_serving else None
+
+    def _consistent_slots(self, store: Store) -> bytes | None:
+        """Return a slot map with 1 for the slots of which this node is a replica with only whole transactions; None for none."""
         ring, inputs = self._ring, self.consistency_inputs
-        if store.level != ASYNC or self.relays or self.halted or not ring.view.live:
-            return None
         current = ring.view, inputs and (inputs[0].torn_changes, inputs[1].is_settled)
         if current != self._replica_inputs:
             self._replica_inputs, self._replica_slots = current, {}
@@ -561,12 +564,11 @@ class Router:
         return f"MOVED {slot} {host}:{port}"
 
     def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
-        """Return whether a READONLY client may run this command on the local replica. `replica_slots` has the same rule."""
+        """Return whether a READONLY client may run this command on the local replica."""
         if "readonly" not in entry.flags or store.level == QUORUM:
             return False
-        view = self._ring.view.of(store.name)
-        primary = self._ring.committed.of(store.name).primaries[slot]
-        return view.own_id in view.holders(slot, self.count_of(store)) and self._is_consistent_with(primary)
+        slots = self._consistent_slots(store)
+        return slots is not None and bool(slots[slot])
 
     def _spread(
         self,
