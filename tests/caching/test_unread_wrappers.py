@@ -14,6 +14,7 @@ import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache, partial, update_wrapper, wraps
+from itertools import cycle, product
 from types import FunctionType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +27,8 @@ from tests.caching.test_identity import HIDDEN, OBSCURE, PASSING_ON, Proxy, Supp
 from tests.conftest import wait_until
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     import redis
 
 
@@ -171,11 +174,18 @@ CALLS: list[tuple[tuple[Any, ...], dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize("serializer", [pickle, marshal], ids=["trailer", "tag"])
-@pytest.mark.parametrize(
-    "options", [{}, {"ignore": "db"}, {"key": lambda db, user, page: (user, page)}], ids=["all", "ignore", "key"]
-)
-@pytest.mark.parametrize("wrap", CHANGING.values(), ids=CHANGING)
+def crossed() -> Iterator[Any]:
+    """Cross each wrapper with all options and serializers. One combination per wrapper is not a trial, and they take turns."""
+    options = {"all": {}, "ignore": {"ignore": "db"}, "key": {"key": lambda db, user, page: (user, page)}}
+    serializers = {"trailer": pickle, "tag": marshal}
+    combinations = list(product(options, serializers))
+    for (name, wrap), quick in zip(CHANGING.items(), cycle(combinations)):
+        for option, serializer in combinations:
+            marks = () if (option, serializer) == quick else pytest.mark.deterministic
+            yield pytest.param(wrap, options[option], serializers[serializer], id=f"{name}-{option}-{serializer}", marks=marks)
+
+
+@pytest.mark.parametrize(("wrap", "options", "serializer"), list(crossed()))
 def test_no_call_gets_the_result_of_another(client: redis.Redis, wrap: Any, options: dict[str, Any], serializer: Any) -> None:
     wrapped, expected = wrap(history), []
     for args, kwargs in CALLS:

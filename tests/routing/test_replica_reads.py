@@ -6,6 +6,7 @@ These nodes do not replicate, and each has other values. So a reply shows which 
 from __future__ import annotations
 
 import random
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -127,9 +128,16 @@ def routed(monkeypatch):
     return requests
 
 
-@pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize("mode", ["plain", "Redis Cluster", "tracking"])
-@pytest.mark.parametrize("primary", [0, 2], ids=["sharded", "unsharded"])
+QUICK = {("plain", "plain", 0), ("reply barrier", "tracking", 2), ("loader", "Redis Cluster", 0)}
+
+
+@pytest.mark.parametrize(
+    ("store", "mode", "primary"),
+    [
+        pytest.param(*each, marks=() if each in QUICK else pytest.mark.deterministic)
+        for each in product(STORES, ("plain", "Redis Cluster", "tracking"), (0, 2))
+    ],
+)
 def test_core_and_python_reply_alike_while_the_state_changes(store, mode, primary):
     seed = f"{store} {mode} {primary}"
     replicas = [Replica(RouterNet(4, replicas=3, primary=primary)) for _ in range(2)]
