@@ -528,6 +528,7 @@ class ClientConnection:
 
 class CycleClock:
     on_pause: Callable[[int, int], None]
+    on_wake: Callable[[int], None] | None
     def __init__(self, pause_ns: int, on_pause: Callable[[int, int], None]) -> None: ...
     @property
     def total_ns(self) -> int: ...

@@ -24,11 +24,11 @@ cdef inline int64_t thread_cpu_ns() noexcept nogil:
 cdef class CycleClock:
     """Counts cycles by duration, and calls `on_pause` with the wall time and the CPU time of each that takes `pause_ns`."""
 
-    cdef public object on_pause
+    cdef public object on_pause, on_wake
     cdef readonly int64_t total_ns
     # When the running cycle began; 0 between cycles.
     cdef readonly int64_t began_ns
-    cdef int64_t pause_ns, cpu_ns, cpu_read_ns, armed_ns
+    cdef int64_t pause_ns, cpu_ns, cpu_read_ns, armed_ns, ended_ns
     cdef int64_t[CYCLE_BUCKETS_COUNT] buckets
     cdef int timer
     cdef bint is_stopped
@@ -75,15 +75,18 @@ cdef class CycleClock:
         self.is_stopped = True
         self.arm(1)
 
-    cdef inline void begin_at(self, int64_t now) noexcept:
+    cdef inline int begin_at(self, int64_t now) except -1:
         if self.began_ns:
-            return
+            return 0
         self.began_ns = now
         if now - self.cpu_read_ns >= CPU_READ_NS:
             self.cpu_ns, self.cpu_read_ns = thread_cpu_ns(), now
             if now - self.armed_ns >= self.pause_ns // 2 and not self.is_stopped:
                 self.armed_ns = now
                 self.arm(self.pause_ns)
+            if self.on_wake is not None and 0 < self.ended_ns <= now - self.pause_ns:
+                self.on_wake(now - self.ended_ns)
+        return 0
 
     cdef inline int end_at(self, int64_t now) except -1:
         cdef int64_t took = now - self.began_ns
@@ -94,7 +97,7 @@ cdef class CycleClock:
             # The sampling thread may be waiting for the GIL, and must find this cycle running.
             with nogil:
                 pass
-        self.began_ns = 0
+        self.began_ns, self.ended_ns = 0, now
         while took >> 2 * bucket and bucket < CYCLE_BUCKETS_COUNT - 1:
             bucket += 1
         self.buckets[bucket] += 1

@@ -19,13 +19,18 @@ if TYPE_CHECKING:
 
 
 class CycleClock:
-    """Counts cycles by duration, and calls ``on_pause`` with the wall time and the CPU time of each that takes ``pause_ns``."""
+    """Counts cycles by duration, and calls ``on_pause`` with the wall time and the CPU time of each that takes ``pause_ns``.
+
+    Attributes:
+        on_wake: called at the beginning of a cycle with the time since the previous one, if that is ``pause_ns`` or more.
+    """
 
     def __init__(self, pause_ns: int, on_pause: Callable[[int, int], None]) -> None:
         self.on_pause = on_pause
+        self.on_wake: Callable[[int], None] | None = None
         self.began_ns = 0  # when the running cycle began; 0 between cycles
         self._pause_ns = pause_ns
-        self._cpu_ns = 0
+        self._cpu_ns = self._ended_ns = 0
         self._durations = Durations()
         self._stopped = threading.Event()
 
@@ -38,11 +43,14 @@ class CycleClock:
         """Begin a cycle, unless one is running."""
         if not self.began_ns:
             self.began_ns, self._cpu_ns = time.monotonic_ns(), time.thread_time_ns()
+            if self.on_wake is not None and 0 < self._ended_ns <= self.began_ns - self._pause_ns:
+                self.on_wake(self.began_ns - self._ended_ns)
 
     def end(self) -> None:
         """End the running cycle, if there is one."""
         if self.began_ns:
-            took, self.began_ns = time.monotonic_ns() - self.began_ns, 0
+            self._ended_ns = time.monotonic_ns()
+            took, self.began_ns = self._ended_ns - self.began_ns, 0
             self._durations.record(took)
             if took >= self._pause_ns:
                 self.on_pause(took, min(took, time.thread_time_ns() - self._cpu_ns))

@@ -1,7 +1,7 @@
 """Finds out what holds the event loop (docs/guide/operating.md, "Pauses").
 
 A *pause* is a cycle of `LOOP_PAUSE_SECONDS` or more. While one lasts, a thread samples the stack of the loop's thread. So no work
-has to announce itself, and short cycles cost nothing but their timing.
+has to announce itself, and short cycles cost nothing but their timing. A late wake-up is a pause too.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_PAUSE_KEPT_SECONDS, LOOP_PAUSE_SECONDS
 from hypercache.net.reactor._cycle_clock import cycle_clock
 from hypercache.net.reactor._gc_marker import mark_collection
-from hypercache.net.reactor._work_names import UNNAMED, work_name
+from hypercache.net.reactor._work_names import SUSPENDED, UNNAMED, work_name
 from hypercache.resp.stats.histogram import Durations
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """One long cycle."""
+    """One long cycle, or one late wake-up."""
 
     name: str  # of the work that took most of it
     seconds: float
@@ -93,6 +93,11 @@ class LoopMonitor:
         self._totals.clear()
         self._recent.clear()
 
+    def note_late_wake(self, seconds: float) -> None:
+        """Note that work was due for some time before the loop woke up."""
+        if seconds >= LOOP_PAUSE_SECONDS and self._thread is not None:
+            self._record(Pause(SUSPENDED, seconds, 0.0, time.monotonic()))
+
     def _sample(self, loop_thread: int, plugin_packages: Collection[str]) -> None:
         while self.clock.wait():
             if self.clock.began_ns:
@@ -109,7 +114,9 @@ class LoopMonitor:
             if at_ns > since_ns:
                 weights[name] += at_ns - since_ns
                 since_ns = at_ns
-        pause = Pause(max(weights, key=weights.__getitem__, default=UNNAMED), took_ns / 1e9, cpu_ns / 1e9, now_ns / 1e9)
+        self._record(Pause(max(weights, key=weights.__getitem__, default=UNNAMED), took_ns / 1e9, cpu_ns / 1e9, now_ns / 1e9))
+
+    def _record(self, pause: Pause) -> None:
         totals = self._totals.setdefault(pause.name, _Totals())
         totals.count += 1
         totals.seconds += pause.seconds

@@ -11,6 +11,9 @@ if TYPE_CHECKING:
 UNNAMED: Final = "event-loop"
 """The name if no module on the stack has one, as when the compiled core serves many clients and links."""
 
+SUSPENDED: Final = "suspended"
+"""The name if the process did not run between two cycles, although it had work."""
+
 WORK: Final = {
     "command": "resp.commands resp.execution resp.stats resp.pubsub resp.acl routing proxy",
     "script": "resp.lua scripting",

@@ -25,9 +25,11 @@ class DirectSend(tcp.Connection):
     Attributes:
         is_drained: whether Twisted has nothing queued, so that data may be written to the socket directly. It follows the public
             `startWriting` and `stopWriting`, because Twisted's buffers are private.
+        is_in_handshake: whether it was accepted and has yet to finish its TLS handshake, so that its reads are expensive.
     """
 
     is_drained = True
+    is_in_handshake = False
     _always_queues = False
 
     def startWriting(self) -> None:

@@ -11,6 +11,7 @@ cost an iteration of the wrapped reactor and its system calls. Buffering, produc
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import threading
@@ -31,7 +32,9 @@ from zope.interface import directlyProvides, implementer, providedBy
 from hypercache.core import COMPILED
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
+from hypercache.net.reactor._handshake_pace import paced
 from hypercache.net.reactor._loop_monitor import LoopMonitor
+from hypercache.net.reactor._socket_wait import seconds_since_data
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
@@ -66,6 +69,8 @@ SLOW_ITERATION_SECONDS: Final = 0.01
 """After an iteration of this length, the sockets of `EpollReactor.read_urgently` are read."""
 _ACCEPTED_MAX_COUNT: Final = 32
 """The maximum number of connections that a port accepts per iteration."""
+_ASKED_MAX_COUNT: Final = 4
+"""The maximum number of ready sockets that are asked how long they have waited. epoll reports the earliest first."""
 
 _POSIX: Final[Any] = PosixReactorBase
 
@@ -149,6 +154,7 @@ class EpollReactor:
         self._closed: set[int] = set()
         self._urgent: dict[DirectSend, Callable[[], bool]] = {}
         self._serving = False
+        self._timers_due_at = math.inf
         # Zero-delay calls to run at the end of this iteration.
         self._soon_calls: list[DelayedCall] = []
         # Calls from other threads. A thread that finds `_woken` unset wakes the loop.
@@ -162,6 +168,7 @@ class EpollReactor:
             self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)  # type: ignore[attr-defined]
             self._run_timers = reactor.runUntilCurrent  # type: ignore[attr-defined]
             vars(reactor)["runUntilCurrent"] = self._run_timers_timed
+            self._cycles.on_wake = self._on_wake
         # Endpoints check which interfaces the reactor provides.
         directlyProvides(self, providedBy(reactor))
         reactor.addReader(self)
@@ -309,6 +316,7 @@ class EpollReactor:
         self.loop_monitor.stop()
         if self._internal is not None:
             vars(self._reactor)["runUntilCurrent"] = self._run_timers
+            self._cycles.on_wake = None
         for selectable in self.removeAll():
             _notify_lost(selectable, reason)
         with self._close_lock:
@@ -354,7 +362,17 @@ class EpollReactor:
         try:
             self._run_timers()
         finally:
+            timeout = self._reactor.timeout()  # type: ignore[attr-defined]
+            self._timers_due_at = math.inf if timeout is None else self.seconds() + timeout
             self._cycles.end()
+
+    def _on_wake(self, slept_ns: int) -> None:
+        """Report for how long a timer or a request was due while the loop slept."""
+        waits = [self.seconds() - self._timers_due_at]
+        for fd, event in self._epoll.poll(0, _ASKED_MAX_COUNT):
+            if event == select.EPOLLIN and isinstance(each := self._sockets.get(fd), DirectSend):
+                waits.append(seconds_since_data(each.socket))
+        self.loop_monitor.note_late_wake(min(slept_ns / 1e9, max(waits)))
 
     def _iterate(self) -> None:
         """Run one iteration, and more while requests keep coming and the wrapped reactor has no work."""
@@ -424,7 +442,7 @@ class EpollReactor:
         else:
             events = self.event_loop.serve(SHARED_ITERATION_SECONDS) if self._is_shared else self.event_loop.serve()
         if events:
-            self._handle(events)
+            self._handle(paced(events, self._sockets, self.seconds))
 
     def _handle(self, events: Iterable[tuple[int, int]]) -> None:
         sockets: dict[int, Any] = self._sockets

@@ -74,6 +74,8 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
         """Start the handshake and its timeout."""
         wrapper: Any = type(self)
         _keep_declarations(wrapper, providedBy(transport))
+        if isinstance(transport, DirectSend):
+            transport.is_in_handshake = not self.factory.dialled
         super().makeConnection(transport)
         if not self._self_managed:
             self.factory.handshakes.begin(self)
@@ -99,6 +101,8 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
         return bool(connection.get_finished() and connection.get_peer_finished())
 
     def _on_established(self) -> None:
+        if isinstance(self.transport, DirectSend):
+            self.transport.is_in_handshake = False
         self.factory.handshakes.end(self)
 
     def refuse(self, text: str) -> None:
@@ -387,7 +391,7 @@ class TLSFactory(TLSMemoryBIOFactory):
 
     protocol: type[BasicTLSTransport] = TLSTransport
     noisy = False
-    accepted_max_count = 6  # per iteration. A handshake takes about 1 ms, during which other clients wait
+    accepted_max_count = 6  # per iteration. That is about as many handshakes as an iteration has time for
 
     def __init__(
         self,
