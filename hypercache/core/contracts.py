@@ -45,6 +45,12 @@ MessageT_contra = TypeVar("MessageT_contra", contravariant=True)
 UnitT_contra = TypeVar("UnitT_contra", contravariant=True)
 
 
+class VersionLike(Protocol):
+    """`hypercache.values._versions.IndexVersion`."""
+
+    def save(self, value: Any, index: int, /) -> None: ...
+
+
 class ClockLike(Protocol):
     """The reactor, or a test clock."""
 

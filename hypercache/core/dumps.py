@@ -2,23 +2,39 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from hypercache.core import COMPILED
-from hypercache.values import rdb
+from hypercache.values import _rdb_pieces, rdb
 
 if COMPILED:
-    from hypercache.core._compiled import crc64, rdb_decode, rdb_encode
+    from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items
 else:
     from hypercache.values.crc64 import crc64
 
-__all__ = ["crc64", "dump", "encode_value", "restore"]
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.values._pieces import Piece
+    from hypercache.values._versions import LargeValue
+
+__all__ = ["crc64", "dump", "encode_items", "encode_large", "encode_value", "restore"]
 
 
 def encode_value(value: Any) -> list[bytes]:
     """Encode a value as a list of pieces, starting with its type."""
     pieces = rdb_encode(value) if COMPILED else None
     return rdb.encode_value(value) if pieces is None else pieces
+
+
+def encode_large(large: LargeValue) -> Iterator[Piece]:
+    """Like `encode_value`, but each piece is encoded when it is asked for."""
+    return _rdb_pieces.rdb_pieces(large, encode_items)
+
+
+def encode_items(items: list[Any]) -> bytes:
+    """Encode the strings, scores and unsigned numbers of a collection."""
+    return rdb_items(items) if COMPILED else _rdb_pieces.encode_items(items)
 
 
 def dump(value: Any) -> bytes:

@@ -7,13 +7,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import COMPILED
-from hypercache.core.dumps import crc64, encode_value
+from hypercache.core.dumps import crc64, encode_items, encode_large, encode_value
 from hypercache.external_replicas.deltas import changed_fields, replayable
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KIB
 from hypercache.resp.arguments import INT64_MAX
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.operation_log import encoded_command
+from hypercache.store.rdb_snapshot import large_entry
 from hypercache.values import measured, rdb, type_name_of, type_of
+from hypercache.values._rdb_pieces import TYPES
+from hypercache.values._versions import LargeValue
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
     from hypercache.store.rdb_snapshot import RdbSnapshot
     from hypercache.store.table import Row
+    from hypercache.values._pieces import Piece
     from hypercache.values.rdb_modules import Converters
 
 JSON: Final = "json"
@@ -132,7 +136,36 @@ class RedisEncoder:
             for key in others:
                 yield b"".join(map(encoded_command, self._commands(store, key, known.get(key))))
 
-    def _entry(self, store: Store, row: Row) -> bytes:
+    def _entry(self, store: Store, row: Row) -> bytes | Iterator[Piece]:
+        return self._large_entry(store, row) if type(row[1]) is LargeValue else self._whole_entry(store, row)
+
+    def _large_entry(self, store: Store, row: Row) -> Iterator[Piece]:
+        key, large, deadline, stamp = row
+        kind = large.version.kind.values
+        is_native = kind is ExpiringHash or kind in _REDIS_TYPES
+        for node in large.value.nodes if kind is Stream and COMMANDS in self._options else ():
+            is_native = is_native and rdb.is_portable(node)
+            yield b""
+        if not is_native:
+            # Only hashes, sets and sorted sets can have changed since the snapshot was taken.
+            yield self._whole_entry(store, (key, large.value, deadline, stamp))
+            return
+        if store.name not in self._forgotten and key not in self._versions[store.name]:
+            self._remember_large(store, key, deadline, stamp)
+        pieces = self._hash_pieces(store, key, large) if kind is ExpiringHash else encode_large(large)
+        yield from large_entry(key, deadline, pieces)
+
+    def _hash_pieces(self, store: Store, key: bytes, large: LargeValue) -> Iterator[Piece]:
+        """Yield a hash without its field TTLs, and queue the commands that set them."""
+        yield TYPES[Hash]
+        yield rdb.encode_length(large.version.count)
+        for rows in large.batches():
+            commands = self._ttl_commands(key, zip(rows[::3], rows[2::3], strict=True))
+            self._after_snapshot[store.name].append(b"".join(map(encoded_command, commands)))
+            del rows[2::3]
+            yield encode_items(rows)
+
+    def _whole_entry(self, store: Store, row: Row) -> bytes:
         key, tagged, deadline, stamp = row
         value = without_tags(tagged)
         head, rest = _split_stream(key, value) if COMMANDS in self._options else (value, [])
@@ -202,11 +235,15 @@ class RedisEncoder:
         return self._converters.encode(value) if JSON in self._options and type_name_of(value) == _JSON_TYPE else None
 
     def _set_field_ttls(self, key: bytes, value: ExpiringHash, fields: Iterable[bytes]) -> list[Sequence[bytes]]:
+        return self._ttl_commands(key, ((field, value.deadlines.get(field, 0)) for field in fields))
+
+    def _ttl_commands(self, key: bytes, deadlines: Iterable[tuple[bytes, int]]) -> list[Sequence[bytes]]:
+        """Return the commands that set the deadlines of some fields; 0 is for none."""
         by_deadline: defaultdict[int, list[bytes]] = defaultdict(list)
         latest = INT64_MAX if LATE_FIELD_TTLS in self._options else rdb.FIELD_DEADLINE_MAX_MS
-        for field in fields:
-            if field in value.deadlines:
-                by_deadline[min(value.deadlines[field], latest)].append(field)
+        for field, deadline in deadlines:
+            if deadline:
+                by_deadline[min(deadline, latest)].append(field)
         head = (b"HPEXPIREAT", key) if FIELD_TTLS in self._options else (b"EVAL", _IF_KNOWN, b"1", key)
         return [
             (*head, b"%d" % deadline, b"FIELDS", b"%d" % len(some), *some)
@@ -218,12 +255,16 @@ class RedisEncoder:
     def _remember(self, store: Store, key: bytes, value: Any, deadline: int, stamp: int) -> None:
         """Note the version that the replica gets, if the value is large."""
         log, size = store.operation_log, len(value) if type(value) is bytes else measured(value)
-        if size < DELTA_VALUE_MIN_BYTES or not stamp:
+        if size < DELTA_VALUE_MIN_BYTES:
             return
         if log.leads_to(key, stamp) or type(value) is not bytes or size >= _STRING_VERSION_MIN_BYTES:
+            self._remember_large(store, key, deadline, stamp)
+
+    def _remember_large(self, store: Store, key: bytes, deadline: int, stamp: int) -> None:
+        if stamp:
             self._versions[store.name][key] = stamp, deadline
             if store.table.stamp_of(key) == stamp:
-                log.begin_at(key, stamp)
+                store.operation_log.begin_at(key, stamp)
 
     def _leave_out(self, store: Store, key: bytes) -> bool:
         """Count a key as left out. Return False if there are too many to keep its name."""

@@ -527,6 +527,7 @@ ATTRIBUTES: Final = {
             "tend": "maintain",
         }
     },
+    "store.rdb_snapshot": {"RdbSnapshot": {"copy_values": "detach"}},
     "store.store": {
         "Store": {
             "amendments": "operation_log",

@@ -18,6 +18,14 @@ def frame(payload: bytes) -> bytes:
     return _LENGTH.pack(len(payload)) + payload
 
 
+def frame_in_pieces(pieces: list[bytes | memoryview]) -> Iterator[bytes]:
+    """Yield a frame without joining the pieces of its payload. The list is emptied, so that they are freed one by one."""
+    yield _LENGTH.pack(sum(map(len, pieces)))
+    pieces.reverse()
+    while pieces:
+        yield bytes(pieces.pop())
+
+
 def frames(stream: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the payloads of frames, including `END`. Raises MalformedMessageError if one is truncated.
 

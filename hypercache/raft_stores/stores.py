@@ -21,7 +21,7 @@ from hypercache.listeners import Listeners
 from hypercache.raft_stores._limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.raft_stores.applier import Applier
 from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, decode_batch, encode_answer
-from hypercache.raft_stores.snapshot_chunks import END, frame, frames
+from hypercache.raft_stores.snapshot_chunks import END, frame, frame_in_pieces, frames
 from hypercache.resp.execution.batch import batch_keys
 from hypercache.resp.execution.effects import logged_value
 from hypercache.resp.execution.import_source import IMPORTER_BIT
@@ -29,6 +29,8 @@ from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
 from hypercache.resp.replies import error, null_array
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
 from hypercache.values import encoded
+from hypercache.values._pieces import array_header, encoded_pieces, is_plain_string
+from hypercache.values._versions import LargeValue, large_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -44,6 +46,9 @@ _RECORD_BYTES: Final = 16
 
 _TYPED: Final = 1
 """The MessagePack extension type for values other than strings."""
+
+_BIN_32: Final = b"\xc6"
+_EXT_32: Final = b"\xc9"
 
 _Record = tuple[bytes, bytes | Ext, int]
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -214,7 +219,7 @@ class RaftStores:
 
     def freeze(self) -> Iterator[bytes]:
         """Return a point-in-time snapshot as chunks, which may be consumed later or on another thread."""
-        frozen = [(number, store.freeze()) for number, store in sorted(self._by_number.items())]
+        frozen = [(number, store.freeze(reads_versions=True)) for number, store in sorted(self._by_number.items())]
         return _snapshot_chunks(self.now_ms, frozen)
 
     def load(self, stream: Iterable[bytes], definitions: Mapping[str, StoreDefinition]) -> LoadedStores:
@@ -280,6 +285,15 @@ def _value_in(written: Ext) -> Any:
     return logged_value(bytes(written.data))
 
 
+def _large_record(number: int, key: bytes, large: LargeValue, deadline: int) -> Iterator[bytes]:
+    """Return the frame of ``(number, [(key, value, deadline)])``. No step holds the interpreter lock for long."""
+    pieces = list(encoded_pieces(large))
+    size = sum(map(len, pieces)).to_bytes(4)
+    value_head = _BIN_32 + size if is_plain_string(large) else _EXT_32 + size + bytes((_TYPED,))
+    head = array_header(2) + _encode(number) + array_header(1) + array_header(3) + _encode(key) + value_head
+    return frame_in_pieces([head, *pieces, _encode(deadline)])
+
+
 def _snapshot_chunks(now_ms: int, stores: list[tuple[int, Frozen]]) -> Iterator[bytes]:
     yield frame(_encode(now_ms))
     while stores:
@@ -287,6 +301,9 @@ def _snapshot_chunks(now_ms: int, stores: list[tuple[int, Frozen]]) -> Iterator[
         records: list[_Record] = []
         size = 0
         for key, stored, deadline in frozen.records():
+            if (large := large_value(stored, frozen)) is not None:
+                yield from _large_record(number, key, large, deadline)
+                continue
             value = encoded(stored)
             record_bytes = len(key) + len(value) + _RECORD_BYTES
             size += record_bytes

@@ -91,15 +91,8 @@ def unwatch_fields(store: Store, key: bytes) -> None:
 
 
 def copy_on_write(store: Store, key: bytes, value: Any) -> Any:
-    """Return the value for modification in place, or a copy if a snapshot shares it."""
-    if not store.table.copies:
-        if store._renewed:
-            store._renewed.clear()
-        return value
-    if value is None or type(value) is bytes or store._renewed.get(key) is value:
-        return value
-    store._renewed[key] = value = type_of(value).copy(value)
-    return value
+    """Return the value or a copy of it, which may be modified in place without affecting a snapshot."""
+    return store._snapshots.writable(key, value)
 
 
 def watch_fields(store: Store, key: bytes, value: Any) -> None:

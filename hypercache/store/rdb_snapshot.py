@@ -7,20 +7,23 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import COMPILED
-from hypercache.core.dumps import encode_value
+from hypercache.core.dumps import encode_large, encode_value
 from hypercache.slots import slot_of
+from hypercache.values._versions import LargeValue, large_value
 from hypercache.values.rdb import file_entry
-from hypercache.values.registry import type_of
 from hypercache.values.tags import Tagged, without_tags
 
 if COMPILED:
     from hypercache.core._compiled import Snapshot, rdb_snapshot_entries
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from hypercache.store.store import Store
     from hypercache.store.table import Row
+    from hypercache.values._pieces import Piece
+
+    EncodeRow = Callable[[Row], bytes | Iterator[Piece]]
 
 _STEP_RECORDS_COUNT: Final = 256
 _READ_STEPS_MAX_COUNT: Final = 1024
@@ -28,25 +31,36 @@ _READ_SLICE_SECONDS: Final = 0.005
 """Each read costs its client a round trip, so this is longer than the slices of a snapshot to disk."""
 
 
-def backup_entry(row: Row) -> bytes:
+def large_entry(key: bytes, deadline: int, pieces: Iterator[Piece], tag_list: bytes = b"") -> Iterator[Piece]:
+    """Like `file_entry`, for the result of `encode_large`."""
+    yield file_entry(key, deadline, [bytes(next(pieces))], tag_list)
+    yield from pieces
+
+
+def backup_entry(row: Row) -> bytes | Iterator[Piece]:
     """Encode a record with its tags, and a value of any type."""
     key, value, deadline, _ = row
+    if type(value) is LargeValue:
+        return large_entry(key, deadline, encode_large(value), value.tags)
     return file_entry(key, deadline, encode_value(without_tags(value)), value.tags if type(value) is Tagged else b"")
 
 
 class RdbSnapshot:
     """Encodes the keys of a table snapshot that are live at ``now_ms``, in the slots that ``owned`` marks with 1.
 
-    ``encode`` returns the entry of a row. The compiled core encodes small strings and collections without tags itself.
+    ``encode`` returns the entry of a row, or its pieces if the row has a `LargeValue`. The compiled core encodes small strings and
+    collections without tags itself.
     """
 
-    def __init__(self, frozen: Any, owned: bytes, now_ms: int, encode: Callable[[Row], bytes] = backup_entry) -> None:
+    def __init__(self, frozen: Any, owned: bytes, now_ms: int, encode: EncodeRow = backup_entry) -> None:
         self._encode = encode
-        self._frozen = frozen  # None after the last entry. Until then it makes writers copy the values in `_rows`
+        self._frozen = frozen  # None after the last entry. Until then it protects the values in `_rows` from writers
         self._owned = owned
         self._now_ms = now_ms
         self._rows: deque[Row] = deque()  # scanned, but not encoded
-        self._encoded: deque[memoryview] = deque()
+        self._encoded: deque[bytes] = deque()
+        self._pieces: Iterator[Piece] | None = None  # the rest of a large entry, which precedes `_encoded`
+        self._rest = memoryview(b"")  # what did not fit into the last read
         self._count = 0  # keys encoded since the last read
 
     @property
@@ -61,25 +75,39 @@ class RdbSnapshot:
         """
         end = timer() + _READ_SLICE_SECONDS
         pieces = []
-        for _ in range(_READ_STEPS_MAX_COUNT):
+        for step in range(_READ_STEPS_MAX_COUNT):
             if not size or self.is_finished:
                 break
-            if self._encoded:
-                data = self._encoded.popleft()
-                if len(data) > size:
-                    self._encoded.appendleft(data[size:])
-                pieces.append(data[:size])
+            if self._rest:
+                pieces.append(self._rest[:size])
+                self._rest = self._rest[size:]
                 size -= len(pieces[-1])
-            elif pieces and timer() >= end:
+            elif step and timer() >= end:
                 break
-            elif self._rows:
-                self._encoded.append(memoryview(self._encode(self._rows[0])))
-                self._count += 1
-                self._rows.popleft()
-            elif not self._scan():
-                self._frozen = None
+            else:
+                self._rest = memoryview(self._next_piece())
         count, self._count = self._count, 0
         return count, b"".join(pieces)
+
+    def _next_piece(self) -> Piece:
+        """Do one step, and return the bytes that are next, if any."""
+        if self._pieces is not None:
+            if (piece := next(self._pieces, None)) is not None:
+                return piece
+            self._pieces = None
+        elif self._encoded:
+            return self._encoded.popleft()
+        elif self._rows:
+            key, value, deadline, stamp = self._rows[0]
+            entry = self._encode((key, large_value(value, self._frozen) or value, deadline, stamp))
+            self._count += 1
+            self._rows.popleft()
+            if isinstance(entry, bytes):
+                return entry
+            self._pieces = entry
+        elif not self._scan():
+            self._frozen = None
+        return b""
 
     def detach(self) -> None:
         """Scan the remaining records into memory, so that the table can have another copy-on-write snapshot."""
@@ -90,16 +118,11 @@ class RdbSnapshot:
         """Do a short part of `detach`. Return False if nothing was left."""
         return not self.is_finished and self._scan()
 
-    def copy_values(self) -> None:
-        """Stop sharing values with the table, before they move to one that would modify them in place."""
-        self.detach()
-        self._rows = deque((key, type_of(value).copy(value), deadline, stamp) for key, value, deadline, stamp in self._rows)
-
     def _scan(self) -> bool:
         """Queue the next records. Return False at the end."""
         if COMPILED and type(self._frozen) is Snapshot:
             data, count, rows, has_records = rdb_snapshot_entries(self._frozen, self._owned, self._now_ms, _STEP_RECORDS_COUNT)
-            self._encoded.append(memoryview(data))
+            self._encoded.append(data)
             self._count += count
         else:
             rows = self._frozen.take(_STEP_RECORDS_COUNT)
@@ -108,9 +131,9 @@ class RdbSnapshot:
         return has_records
 
 
-def open_snapshot(store: Store, owned: bytes, now_ms: int, encode: Callable[[Row], bytes] = backup_entry) -> RdbSnapshot:
+def open_snapshot(store: Store, owned: bytes, now_ms: int, encode: EncodeRow = backup_entry) -> RdbSnapshot:
     """Take a snapshot for a backup. It is released with its last reference, or when it has been read."""
-    snapshot = RdbSnapshot(store.freeze(), owned, now_ms, encode)
+    snapshot = RdbSnapshot(store.freeze(reads_versions=True), owned, now_ms, encode)
     store._rdb_snapshots = tuple(map(weakref.ref, (*open_snapshots(store), snapshot)))
     return snapshot
 
@@ -122,4 +145,4 @@ def open_snapshots(store: Store) -> list[RdbSnapshot]:
 
 def is_being_saved(store: Store) -> bool:
     """Return whether the store has a snapshot that is not for a backup. Another one would copy all records at once."""
-    return store.table.copies > len(open_snapshots(store))
+    return store.table.copies - len(store._snapshots) > len(open_snapshots(store))

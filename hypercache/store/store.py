@@ -22,6 +22,7 @@ from hypercache.limits import DELTA_VALUE_MIN_BYTES, EVICTION_SAMPLES_COUNT, TOM
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import clock_correction, field_expiry, maintenance, rdb_snapshot, replica, slot_ops, tagging, versioned
 from hypercache.store._limits import WATCH_HANDOVER_SECONDS
+from hypercache.store._open_snapshots import OpenSnapshots
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
 from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases
@@ -199,9 +200,9 @@ class Store:
         "_policy",
         "_pressure",
         "_rdb_snapshots",
-        "_renewed",
         "_rng",
         "_runners_up",
+        "_snapshots",
         "_source",
         "_tombstones",
         "_ttl_ms",
@@ -272,7 +273,7 @@ class Store:
         self._invalidated_tags: InvalidatedTags | None = None
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
         self._rdb_snapshots: tuple[Callable[[], rdb_snapshot.RdbSnapshot | None], ...] = ()  # weak references
-        self._renewed: dict[bytes, Any] = {}  # values copied since the last snapshot, which are safe to modify in place
+        self._snapshots = OpenSnapshots(self.table)
         self._digests: dict[int, slot_ops.CachedDigest] = {}  # by slot
         self._joint_digests: dict[bytes, slot_ops.CachedDigest] = {}  # by slot set
         self._pinned: dict[bytes, int] = {}  # pin count per key
@@ -737,16 +738,18 @@ class Store:
     def own(self, key: bytes) -> Any:
         """Like `get`, but for modification.
 
-        A non-string value may be modified in place and must then be passed to `replace`. It is copied first if a snapshot shares
+        A non-string value may be modified in place and must then be passed to `replace`. It may be a copy, if a snapshot shares
         it.
         """
         if self._events is not None and not self.contains(key):
             # As in Redis, a write publishes no `keymiss`.
             self.table.misses += 1
             return None
-        return field_expiry.copy_on_write(self, key, self.get(key))
+        return self._snapshots.writable(key, self.get(key))
 
-    unshared = field_expiry.copy_on_write
+    def unshared(self, key: bytes, value: Any) -> Any:
+        """Return a key's value, or a copy if a snapshot shares it. Any store may modify the result."""
+        return self._snapshots.writable(key, value, moves=True)
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
         """Set a value and keep the key's deadline and tags.
@@ -885,10 +888,11 @@ class Store:
             if store.before_flush is not None:
                 store.before_flush(store)
         for snapshot in (*self.open_snapshots(), *other.open_snapshots()):
-            snapshot.copy_values()
+            snapshot.detach()
+        self._snapshots.include(other._snapshots)
+        other._snapshots.include(self._snapshots)
         self.table.exchange(other.table)
         self._due, other._due = other._due, self._due
-        self._renewed, other._renewed = other._renewed, self._renewed
         self._digests, other._digests = other._digests, self._digests
         for store in both:
             store.exchanges += 1
@@ -919,13 +923,19 @@ class Store:
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 
-    def freeze(self) -> Frozen:
-        """Return a point-in-time snapshot of the records."""
+    def freeze(self, *, reads_versions: bool = False) -> Frozen:
+        """Return a point-in-time snapshot of the records.
+
+        With ``reads_versions``, writers do not copy large values. The caller must pass the value of each row to
+        `hypercache.values._versions.large_value` when it encodes the row, and keep the snapshot until it has finished.
+        """
         for snapshot in self.open_snapshots():
             snapshot.detach()
-        self._renewed.clear()
         self.operation_log.note_snapshot(self.stamp)
-        return self.table.freeze()
+        frozen = self.table.freeze()
+        if self.table.copies:
+            self._snapshots.add(frozen, reads_versions=reads_versions)
+        return frozen
 
     open_snapshot = rdb_snapshot.open_snapshot
     open_snapshots = rdb_snapshot.open_snapshots

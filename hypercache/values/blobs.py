@@ -204,6 +204,10 @@ class Blob:
         clone._pages, clone._size, clone._kept = self._pages.copy(), self._size, self._size
         return clone
 
+    def encoded_pages(self) -> list[bytes]:
+        """Return the parts of its encoding, without copying the bytes."""
+        return [bytes((len(self.type_name),)), self.type_name.encode(), *self._pages]
+
     @property
     def is_new(self) -> bool:
         """Whether the next patch describes the complete blob."""
@@ -284,7 +288,7 @@ def _paged(data: bytes, start: int) -> list[bytes]:
 
 
 def _encode(blob: Blob) -> bytes:
-    return b"".join((bytes((len(blob.type_name),)), blob.type_name.encode(), *blob._pages))
+    return b"".join(blob.encoded_pages())
 
 
 def _decode(data: bytes) -> Blob:

@@ -69,6 +69,8 @@ class ExpiringHash(Hash):
 
     def persist(self, field: bytes) -> bool:
         """Clear a field's TTL. Return whether it had one."""
+        if self.versions and field in self.deadlines:
+            self.before_change(field)
         deadline = self.deadlines.pop(field, 0)
         if not deadline:
             return False
@@ -83,6 +85,8 @@ class ExpiringHash(Hash):
         if self.order is not None:
             del self.order[: len(expired)]
         for field in expired:
+            if self.versions:
+                self.before_change(field)
             del self.deadlines[field]
         self._forget_deadlines(len(expired))
         for field in expired:
@@ -154,6 +158,8 @@ def expire_at(value: Hash, field: bytes, deadline: int) -> None:
     if isinstance(value, FieldDeadlines):
         value.deadlines[field] = deadline
         return
+    if value.versions:
+        value.before_change(field)
     if not isinstance(value, ExpiringHash):
         value.__class__ = ExpiringHash
         assert isinstance(value, ExpiringHash)

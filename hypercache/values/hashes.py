@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -23,13 +23,19 @@ class Hash(dict[bytes, bytes]):
     """A hash value. Change it only through `put` and `discard`."""
 
     # `deadlines`, `order` and `until` let a hash turn into an `ExpiringHash` or a `LingeringHash` and back without being copied.
-    __slots__ = ("_fields", "deadlines", "order", "size", "until")
+    __slots__ = ("_fields", "deadlines", "order", "size", "until", "versions")
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         super().__init__(pairs)
         self.size = _EMPTY_BYTES + cost_of(self) + cost_of(self.values())  # approximate memory use in bytes
         # Indexable copy of the fields, built on first use.
         self._fields: Members | None = None
+        self.versions: dict[Any, Any] | None = None  # see `hypercache.values._versions`
+
+    def before_change(self, field: bytes, *, removes: bool = False) -> None:
+        """Let the snapshots keep a field that is about to be set or removed, or whose deadline is about to change."""
+        for version in list(self.versions.values()) if self.versions else ():
+            version.save(self, field, removes=removes)
 
     @property
     def fields(self) -> Members:
@@ -41,6 +47,8 @@ class Hash(dict[bytes, bytes]):
 
     def put(self, field: bytes, value: bytes) -> bool:
         """Set a field. Return whether it is new."""
+        if self.versions:
+            self.before_change(field)
         before = self.get(field)
         self[field] = value
         if before is not None:
@@ -58,6 +66,8 @@ class Hash(dict[bytes, bytes]):
 
     def discard(self, field: bytes) -> bool:
         """Remove a field. Return whether it existed."""
+        if self.versions and field in self:
+            self.before_change(field, removes=True)
         value = self.pop(field, None)
         if value is None:
             return False

@@ -10,6 +10,7 @@ import struct
 from functools import lru_cache
 from itertools import chain
 from math import inf, nan
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from hypercache.errors import MalformedMessageError
@@ -130,14 +131,13 @@ def encode_value(value: Any) -> list[bytes]:
         return encode_stream(value)
     if kind is bytes:
         return [b"\x00", encode_string(value)]
-    # Encode a plug-in's type like a Redis module type.
-    return [
-        b"\x07",
-        encode_length(_MODULE),
-        encode_length(MODULE_STRING),
-        encode_string(encoded(value)),
-        encode_length(_MODULE_END),
-    ]
+    return own_module_pieces([encoded(value)])
+
+
+def own_module_pieces(pieces: list[Any]) -> list[Any]:
+    """Encode a blob or a plug-in's value like a Redis module type, given the pieces of its serialized form."""
+    head = encode_length(_MODULE), encode_length(MODULE_STRING), encode_length(sum(map(len, pieces)))
+    return [b"\x07", *head, *pieces, encode_length(_MODULE_END)]
 
 
 def _fields(value: ExpiringHash) -> Iterable[bytes]:
@@ -158,28 +158,39 @@ def encode_valkey_hash(value: ExpiringHash) -> list[bytes]:
 
 def portable_nodes(value: Stream) -> int:
     """Return how many leading nodes of a stream all servers encode equally (`hypercache.values.listpack.UNPORTABLE_LENGTHS`)."""
-    lengths = (map(len, chain.from_iterable(node.rows)) for node in value.nodes)
-    return next((count for count, each in enumerate(lengths) if not UNPORTABLE_LENGTHS.isdisjoint(each)), len(value.nodes))
+    return next((count for count, node in enumerate(value.nodes) if not is_portable(node)), len(value.nodes))
+
+
+def is_portable(node: Node) -> bool:
+    """Return whether all servers encode a node of a stream equally."""
+    return UNPORTABLE_LENGTHS.isdisjoint(map(len, chain.from_iterable(node.rows)))
 
 
 def encode_stream(value: Stream, *, is_padded: bool = False) -> list[bytes]:
     """Encode a stream. ``is_padded`` is for the servers before Redis 8.8 and Valkey 9.1, and changes no `portable_nodes`."""
-    nodes = [part for node in value.nodes for part in _split_at_jumps(node)]
-    parts = [b"\x13", encode_length(len(nodes))]
+    return [piece for piece in stream_pieces(value, is_padded=is_padded) if piece]
+
+
+def stream_pieces(value: Stream, *, is_padded: bool = False) -> Iterator[bytes]:
+    """Yield the pieces of `encode_stream`, and empty ones. Each takes the time of one node or one pending entry."""
+    yield b"\x13"
+    nodes: list[Node] = []
+    for node in value.nodes:
+        nodes += _split_at_jumps(node)
+        yield b""
+    yield encode_length(len(nodes))
     for node in nodes:
-        parts += (encode_string(_ID.pack(*node.ids[0])), encode_string(listpack(_node_elements(node), is_padded=is_padded)))
-    for number in (len(value), *value.last_id, *value.first_id, *value.deleted_id, value.added, len(value.groups)):
-        parts.append(encode_length(number))
+        yield encode_string(_ID.pack(*node.ids[0])) + encode_string(listpack(_node_elements(node), is_padded=is_padded))
+    yield from map(encode_length, (len(value), *value.last_id, *value.first_id, *value.deleted_id, value.added, len(value.groups)))
     for name, group in by_name(value.groups):
-        parts.append(encode_string(name))
-        parts += [encode_length(number & _UNKNOWN) for number in (*group.last_id, group.entries_read, len(group.pending))]
+        yield encode_string(name)
+        yield from (encode_length(number & _UNKNOWN) for number in (*group.last_id, group.entries_read, len(group.pending)))
         for entry, pending in group.pending.items():
-            parts.append(_ID.pack(*entry) + _MS.pack(pending.time_ms) + encode_length(pending.count))
-        parts.append(encode_length(len(group.consumers)))
+            yield _ID.pack(*entry) + _MS.pack(pending.time_ms) + encode_length(pending.count)
+        yield encode_length(len(group.consumers))
         for consumer_name, consumer in by_name(group.consumers):
-            parts.append(encode_string(consumer_name) + _MS.pack(consumer.seen_ms) + encode_length(len(consumer.pending)))
-            parts += [_ID.pack(*entry) for entry in consumer.pending]
-    return parts
+            yield encode_string(consumer_name) + _MS.pack(consumer.seen_ms) + encode_length(len(consumer.pending))
+            yield from (_ID.pack(*entry) for entry in consumer.pending)
 
 
 def _split_at_jumps(node: Node) -> Iterator[Node]:
@@ -188,6 +199,9 @@ def _split_at_jumps(node: Node) -> Iterator[Node]:
     Redis lets a larger difference wrap around instead, but earlier releases cannot read that.
     """
     start, (first_ms, first_number) = 0, node.ids[0]
+    if node.ids[-1][0] - first_ms <= _DELTA_MAX and max(map(itemgetter(1), node.ids)) <= _DELTA_MAX:
+        yield node
+        return
     for index, (ms, number) in enumerate(node.ids):
         if ms - first_ms > _DELTA_MAX or abs(number - first_number) > _DELTA_MAX:
             yield Node(node.ids[start:index], node.rows[start:index])

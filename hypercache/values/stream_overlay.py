@@ -74,8 +74,7 @@ class StreamOverlay(Overlay, Stream):
         self.groups = MappingOverlay(base.groups, _group_overlay)  # type: ignore[assignment]
 
     def _writable(self, number: int) -> Node:
-        node = self.nodes[number]
-        node = self.nodes[number] = Node(node.ids.copy(), node.rows.copy(), node.added, node.size)
+        node = self.nodes[number] = self.nodes[number].copied()
         return node
 
     def copied(self) -> Any:

@@ -75,6 +75,10 @@ class Node(msgspec.Struct, array_like=True):
     added: int = 0  # entries ever added, including deleted ones
     size: int = 0  # size in bytes of the equivalent Redis listpack
 
+    def copied(self) -> Node:
+        """Return a copy that shares the ids and rows, which never change."""
+        return Node(self.ids.copy(), self.rows.copy(), self.added, self.size)
+
 
 class Pending(msgspec.Struct, array_like=True):
     """An entry that was delivered but not acknowledged."""
@@ -209,7 +213,7 @@ class Group:
 class Stream:
     """A stream value. Unlike other collections, it exists even when empty."""
 
-    __slots__ = ("_bytes", "_count", "added", "deleted_id", "groups", "last_id", "nodes", "pending_total")
+    __slots__ = ("_bytes", "_count", "_shared", "added", "deleted_id", "groups", "last_id", "nodes", "pending_total")
 
     def __init__(self) -> None:
         # `last_id`: the highest id ever added.
@@ -220,6 +224,7 @@ class Stream:
         self.groups: dict[bytes, Group] = {}  # changed by `create_group` and `destroy_group`
         self.pending_total = PendingTotal()
         self._count = self._bytes = 0
+        self._shared: set[int] | None = None  # the ids of the `Node` objects that another stream may have too
 
     def __len__(self) -> int:
         return self._count
@@ -253,6 +258,12 @@ class Stream:
         self.nodes = nodes
         self._count = sum([len(node.ids) for node in nodes])
         self._bytes = self._count * ENTRY_BYTES + sum([cost_of([*chain.from_iterable(node.rows)]) for node in nodes])
+
+    def fork(self) -> Stream:
+        """Return a copy that shares the nodes until it changes them. This stream must not change while both are in use."""
+        stream = _copy_with(self, self.nodes.copy())
+        stream._shared = set(map(id, self.nodes))
+        return stream
 
     # Entries
 
@@ -362,7 +373,11 @@ class Stream:
 
     def _writable(self, number: int) -> Node:
         """Return a node in order to change it."""
-        return self.nodes[number]
+        node = self.nodes[number]
+        if self._shared and id(node) in self._shared:
+            self._shared.remove(id(node))
+            node = self.nodes[number] = node.copied()
+        return node
 
     def _remove(self, node: Node, index: int, count: int) -> None:
         self._bytes -= sum([ENTRY_BYTES + cost_of(row) for row in node.rows[index : index + count]])
@@ -402,6 +417,13 @@ class Stream:
         if group is not None:
             self.pending_total.count -= len(group.pending)
         return group is not None
+
+    def consumer_times(self) -> list[tuple[int, int]] | None:
+        """Return each consumer's last attempt and activity, by group and name; None if all of them equal its ``seen_ms``."""
+        consumers = [each for _, group in by_name(self.groups) for _, each in by_name(group.consumers)]
+        if all(each.attempt_ms == each.active_ms == each.seen_ms for each in consumers):
+            return None
+        return [(each.attempt_ms, each.active_ms) for each in consumers]
 
     def is_referenced(self, entry: Id) -> bool:
         """Return whether some group has yet to read or acknowledge an entry."""
@@ -466,10 +488,9 @@ _decoder: Final = msgspec.msgpack.Decoder(_TimedStream)
 
 
 def _encode(value: Stream) -> bytes:
-    consumers = [each for _, group in by_name(value.groups) for _, each in by_name(group.consumers)]
-    if all(each.attempt_ms == each.active_ms == each.seen_ms for each in consumers):
+    times = value.consumer_times()
+    if times is None:
         return _encode_without_times(value)
-    times = [(each.attempt_ms, each.active_ms) for each in consumers]
     return msgspec.msgpack.encode([*msgspec.structs.astuple(_untimed(value)), times])
 
 
@@ -513,10 +534,13 @@ def _decode(data: bytes) -> Stream:
 
 
 def _copy(value: Stream) -> Stream:
-    """Return a copy that shares the ids and rows, which never change."""
+    return _copy_with(value, [node.copied() for node in value.nodes])
+
+
+def _copy_with(value: Stream, nodes: list[Node]) -> Stream:
     stream = Stream()
     stream.last_id, stream.deleted_id, stream.added = value.last_id, value.deleted_id, value.added
-    stream.nodes = [Node(node.ids.copy(), node.rows.copy(), node.added, node.size) for node in value.nodes]
+    stream.nodes = nodes
     stream._count, stream._bytes = value._count, value._bytes
     for name, original in by_name(value.groups):
         group = stream.create_group(name, original.last_id, original.entries_read)

@@ -231,8 +231,8 @@ def test_a_snapshot_between_two_commands_of_a_batch_is_recovered(kind: str) -> N
     node.turn()
     freeze = Store.freeze
 
-    def freeze_and_write(store: Store) -> Any:
-        frozen = freeze(store)
+    def freeze_and_write(store: Store, **options: bool) -> Any:
+        frozen = freeze(store, **options)
         client.run(*change)
         return frozen
 

@@ -63,6 +63,8 @@ cdef int add_row(object value, tuple entry, tuple row, object packing) except -1
     if node is None or (maximum and <int64_t>node.added >= maximum) or <int64_t>node.size + packed >= (max_bytes or 1 << 30):
         node = StreamNode([], [])
         nodes.append(node)
+    elif value._shared:
+        node = value._writable(-1)
     (<list>node.ids).append(entry)
     (<list>node.rows).append(row)
     node.added += 1
@@ -184,7 +186,7 @@ cdef bint delete_entry(object value, tuple entry) except -1:
     cdef int64_t taken
     if not find_entry(value, entry, &number, &pos):
         return False
-    node = (<list>value.nodes)[number]
+    node = value._writable(number) if value._shared else (<list>value.nodes)[number]
     row = (<list>node.rows).pop(pos)
     taken = ROW_BYTES + len(<tuple>row) * _STRING_BYTES
     for text in <tuple>row:

@@ -3,6 +3,7 @@
 # - Push and pop at either end move no elements: a chunk pushed on the left fills from its end, one on the right from its start.
 # - Each element has its length on both sides, so a chunk can be read in both directions.
 # - Access by index skips whole chunks, starting at the nearer end.
+# - A copy of a list shares its chunks. A list copies a shared chunk before it changes it (`writable_chunk`).
 #
 #   ChunkList.ptr  [ free | chunk | chunk | chunk | free ]      `used` pointers, starting at `first`
 #                             |
@@ -18,6 +19,7 @@ cdef struct Chunk:
     uint32_t end
     uint32_t capacity
     uint32_t count
+    uint32_t shares  # number of other lists that have this chunk
 
 cdef struct ChunkList:
     Chunk** ptr
@@ -34,7 +36,7 @@ cdef struct ListPosition:
 
 cdef enum:
     LONG_ELEMENT = 255
-    CHUNK_CAPACITY_BYTES = 4080  # 4 KiB with the header
+    CHUNK_CAPACITY_BYTES = 4076  # 4 KiB with the header
     CHUNK_MAX_BYTES = 1 << 16
 
 
@@ -80,6 +82,29 @@ cdef inline size_t bytes_before(char* end) noexcept nogil:
     return element_bytes(size)
 
 
+cdef inline void release_chunk(Chunk* chunk) noexcept nogil:
+    """Free a chunk, unless another list has it."""
+    if chunk.shares:
+        chunk.shares -= 1
+    else:
+        hc_free(chunk)
+
+
+cdef inline Chunk* writable_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
+    """Return a chunk that no other list has, with its elements at the same offsets. Return NULL if out of memory."""
+    cdef Chunk* chunk = chunk_at(chunks, which)
+    cdef Chunk* other
+    if not chunk.shares:
+        return chunk
+    other = <Chunk*>hc_alloc(sizeof(Chunk) + chunk.capacity)
+    if other != NULL:
+        memcpy(other, chunk, sizeof(Chunk) + chunk.end)
+        other.shares = 0
+        chunk.shares -= 1
+        chunks.ptr[chunks.first + which] = other
+    return other
+
+
 cdef void free_chunks(ChunkList* chunks) noexcept nogil:
     while free_some_chunks(chunks, 1 << 20):
         pass
@@ -90,7 +115,7 @@ cdef bint free_some_chunks(ChunkList* chunks, uint32_t maximum) noexcept nogil:
     while chunks.used and maximum:
         chunks.used -= 1
         maximum -= 1
-        hc_free(chunks.ptr[chunks.first + chunks.used])
+        release_chunk(chunk_at(chunks, chunks.used))
     if not chunks.used:
         hc_free(chunks.ptr)
         chunks.ptr = NULL
@@ -98,18 +123,19 @@ cdef bint free_some_chunks(ChunkList* chunks, uint32_t maximum) noexcept nogil:
 
 
 cdef bint copy_chunks(ChunkList* chunks, ChunkList* copy) noexcept nogil:
-    """Copy a list into an empty one. Return False if out of memory."""
+    """Copy a list into a new one, which shares its chunks. Return False if out of memory."""
     cdef uint32_t i
-    cdef Chunk* chunk
-    cdef Chunk* other
-    for i in range(chunks.used):
-        chunk = chunk_at(chunks, i)
-        other = insert_chunk(copy, i, chunk.capacity)
-        if other == NULL:
-            return False
-        other.begin, other.end, other.count = chunk.begin, chunk.end, chunk.count
-        memcpy(chunk_data(other) + chunk.begin, chunk_data(chunk) + chunk.begin, chunk.end - chunk.begin)
-        copy.total += chunk.count
+    cdef Chunk** ptr
+    if not chunks.used:
+        return True
+    ptr = <Chunk**>hc_alloc(chunks.capacity * sizeof(Chunk*))
+    if ptr == NULL:
+        return False
+    copy[0] = chunks[0]
+    copy.ptr = ptr
+    for i in range(chunks.first, chunks.first + chunks.used):
+        ptr[i] = chunks.ptr[i]
+        ptr[i].shares += 1
     return True
 
 
@@ -142,7 +168,7 @@ cdef Chunk* insert_chunk(ChunkList* chunks, uint32_t which, size_t capacity) noe
     chunks.ptr[chunks.first + which] = chunk
     chunks.used += 1
     chunks.bytes_used += allocation_size(sizeof(Chunk) + capacity)
-    chunk.begin = chunk.end = chunk.count = 0
+    chunk.begin = chunk.end = chunk.count = chunk.shares = 0
     chunk.capacity = <uint32_t>capacity
     return chunk
 
@@ -150,7 +176,7 @@ cdef Chunk* insert_chunk(ChunkList* chunks, uint32_t which, size_t capacity) noe
 cdef void remove_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
     cdef Chunk** ptr = &chunks.ptr[chunks.first + which]
     chunks.bytes_used -= allocation_size(sizeof(Chunk) + ptr[0].capacity)
-    hc_free(ptr[0])
+    release_chunk(ptr[0])
     chunks.used -= 1
     if which:
         memmove(ptr, ptr + 1, (chunks.used - which) * sizeof(Chunk*))
@@ -168,7 +194,7 @@ cdef bint push_element(ChunkList* chunks, Argument* string, bint left) noexcept 
     cdef size_t size = element_bytes(string.size)
     cdef Chunk* chunk = NULL
     if chunks.used:
-        chunk = chunk_at(chunks, 0 if left else chunks.used - 1)
+        chunk = writable_chunk(chunks, 0 if left else chunks.used - 1)
     if chunk == NULL or size > (chunk.begin if left else chunk.capacity - chunk.end):
         chunk = insert_chunk(chunks, 0 if left else chunks.used, new_chunk_capacity(chunks, size))
         if chunk == NULL:
@@ -193,17 +219,21 @@ cdef void peek_end(ChunkList* chunks, bint left, Argument* string) noexcept nogi
     read_element(chunk_data(chunk) + chunk.begin if left else end - bytes_before(end), string)
 
 
-cdef void drop_elements(ChunkList* chunks, int64_t count, bint left) noexcept nogil:
+cdef int drop_elements(ChunkList* chunks, int64_t count, bint left) except -1:
     """Remove `count` elements from one end. The list must have that many."""
     cdef Chunk* chunk
     cdef Argument string
-    chunks.total -= count
     while count:
         chunk = chunk_at(chunks, 0 if left else chunks.used - 1)
         if count >= chunk.count:
             count -= chunk.count
+            chunks.total -= chunk.count
             remove_chunk(chunks, 0 if left else chunks.used - 1)
             continue
+        chunk = writable_chunk(chunks, 0 if left else chunks.used - 1)
+        if chunk == NULL:
+            raise MemoryError
+        chunks.total -= count
         chunk.count -= <uint32_t>count
         while count:
             if left:
@@ -212,6 +242,7 @@ cdef void drop_elements(ChunkList* chunks, int64_t count, bint left) noexcept no
             else:
                 chunk.end -= <uint32_t>bytes_before(chunk_data(chunk) + chunk.end)
             count -= 1
+    return 0
 
 
 cdef ListPosition element_at(ChunkList* chunks, int64_t index) noexcept nogil:
@@ -269,10 +300,11 @@ cdef Chunk* realloc_chunk(ChunkList* chunks, uint32_t which, size_t capacity) no
     if other == NULL:
         return NULL
     other.begin, other.end, other.capacity, other.count = 0, chunk.end - chunk.begin, <uint32_t>capacity, chunk.count
+    other.shares = 0
     memcpy(chunk_data(other), chunk_data(chunk) + chunk.begin, other.end)
     chunks.bytes_used += allocation_size(sizeof(Chunk) + capacity) - allocation_size(sizeof(Chunk) + chunk.capacity)
     chunks.ptr[chunks.first + which] = other
-    hc_free(chunk)
+    release_chunk(chunk)
     return other
 
 
@@ -289,9 +321,11 @@ cdef void trim_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
 
 cdef bint splice_element(ChunkList* chunks, ListPosition element, size_t gone, Argument* string) noexcept nogil:
     """Replace some bytes with an element (NULL: none). Return False if out of memory. The caller updates the counts."""
-    cdef Chunk* chunk = chunk_at(chunks, element.chunk)
+    cdef Chunk* chunk = writable_chunk(chunks, element.chunk)
     cdef size_t size = 0 if string == NULL else element_bytes(string.size)
     cdef char* ptr
+    if chunk == NULL:
+        return False
     if chunk.end + size - gone > chunk.capacity:
         element.offset -= chunk.begin
         chunk = realloc_chunk(chunks, element.chunk, max(<size_t>CHUNK_CAPACITY_BYTES, chunk.end - chunk.begin + size - gone))
@@ -306,7 +340,7 @@ cdef bint splice_element(ChunkList* chunks, ListPosition element, size_t gone, A
 
 
 cdef void split_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
-    """Split a chunk that insertions have made too large. If out of memory, leave it unchanged."""
+    """Split a chunk that `splice_element` has made too large. If out of memory, leave it unchanged."""
     cdef Chunk* chunk = chunk_at(chunks, which)
     cdef Chunk* other
     cdef uint32_t pos = chunk.begin, count = 0, size

@@ -305,6 +305,19 @@ cdef inline bytes member_bytes(DictEntry* entry):
     return PyBytes_FromStringAndSize(entry_member(entry), entry.size)
 
 
+cdef int save_for_versions(object value, dict versions, Dict* entries, Argument* string, bint removes) except -1:
+    """Pass the indexes that setting or removing a member will change to each `hypercache.values._versions.IndexVersion`."""
+    cdef DictEntry* entry = dict_find(entries, string) if versions else NULL
+    cdef uint32_t index
+    if entry != NULL:
+        index = entry.index
+        for version in list(versions.values()):
+            version.save(value, index)
+            if removes:
+                version.save(value, entries.count - 1)
+    return 0
+
+
 @cython.final
 cdef class MemberView:
     """Sequence view of a dict's members, equivalent to `hypercache.values.members.Members`."""

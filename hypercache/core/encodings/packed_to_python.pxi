@@ -21,6 +21,7 @@ cdef object unpacked(const char* ptr, size_t size):
     count = value.count
     if code == HASH_CODE:
         found = Hash.__new__(Hash)
+        found.versions = None
         while value.count:
             next_string(&value, &string)
             length += string.size

@@ -117,3 +117,32 @@ def rdb_encode(value):
         return [PyBytes_FromStringAndSize(&DUMP_CODES[code], 1), PyBytes_FromStringAndSize(out.ptr, out.size)]
     finally:
         free(out.ptr)
+
+
+def rdb_items(list items not None):
+    """Encode strings, scores and unsigned numbers, as `hypercache.values._rdb_pieces.encode_items` does."""
+    cdef OutputBuffer out
+    cdef Argument string
+    cdef double score
+    cdef uint64_t number
+    cdef uint8_t[9] wide
+    out.ptr, out.size, out.capacity = NULL, 0, 0
+    try:
+        for item in items:
+            if type(item) is bytes:
+                view_bytes(item, &string)
+                add_rdb_string(&out, &string)
+            elif type(item) is float:
+                score = item
+                add(&out, <char*>&score, 8)
+            else:
+                number = item
+                if number >> 32:
+                    wide[0] = 0x81
+                    hc_put64(&wide[1], number)
+                    add(&out, <char*>wide, 9)
+                else:
+                    add_length(&out, number)
+        return PyBytes_FromStringAndSize(out.ptr, out.size)
+    finally:
+        free(out.ptr)

@@ -6,7 +6,7 @@
 #   index nodes and buckets    the parent node
 #   record                     its bucket, and its entries in the tag index
 #   dict entry                 the dense array, its bucket and, in a sorted set, its item in the score index
-#   any other array or chunk   its owner
+#   any other array or chunk   its owner; a chunk that several lists share stays where it is
 #
 # Snapshots, scans and eviction keep positions or hashes between commands, and replies are copies. Records that only a snapshot or a
 # detached tree has are not visited. The pass itself keeps no pointer between steps either, so the table may change at any time.
@@ -223,7 +223,10 @@ cdef class Defragmentation:
         if not self.take_part(chunks.used):
             chunks.ptr = <Chunk**>self.visit(chunks.ptr)
             return False
-        chunks.ptr[chunks.first + self.parts_left] = <Chunk*>self.visit(chunk_at(chunks, <uint32_t>self.parts_left))
+        if chunk_at(chunks, <uint32_t>self.parts_left).shares:
+            self.visits_left -= 1
+        else:
+            chunks.ptr[chunks.first + self.parts_left] = <Chunk*>self.visit(chunk_at(chunks, <uint32_t>self.parts_left))
         return True
 
     cdef bint visit_tag_part(self, Dict* tags) noexcept:

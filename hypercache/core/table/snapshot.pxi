@@ -32,21 +32,27 @@ cdef class Snapshot:
     # Old versions of records that changed before they were read.
     cdef Record** saved
     cdef size_t saved_count, saved_capacity
+    # The large values that were returned. Python's reference may become the last one, and dropping that would free them at once.
+    cdef list returned
     cdef readonly Py_ssize_t count
+    cdef object __weakref__
 
     def __cinit__(self, Table table):
         restore_all(table)
         self.table = table
         self.count = table.root.count
         self.position.length = 0
+        self.returned = []
         table.reader = <PyObject*>self
         table.copies += 1
 
     def __dealloc__(self):
         cdef size_t pos
         for pos in range(self.saved_count):
-            free_record(self.saved[pos], None)
+            free_record(self.saved[pos], self.table.lazy_free)
         free(self.saved)
+        if self.returned and self.table.lazy_free is not None:
+            self.table.lazy_free.extend(self.returned)
         self.detach(False)
         self.table.copies -= 1
 
@@ -64,6 +70,7 @@ cdef class Snapshot:
         cdef Record* record
         cdef IndexCursor before
         cdef bint later
+        self.release_unused()
         while self.saved_count and limit > 0 and not (frames != NULL and is_full(frames)):
             limit -= 1
             self.saved_count -= 1
@@ -109,6 +116,16 @@ cdef class Snapshot:
             return 0
         if frames == NULL or not add_frame(frames, record, self.table.own):
             rows.append(self.tuple_of(record))
+            if record.value_size == OBJECT and object_ref_of(record).weight > LAZY_FREE_BYTES:
+                self.returned.append(value_of(record))
+        return 0
+
+    cdef int release_unused(self) except -1:
+        """Pass the returned values that nothing else refers to on to the table, which frees them in steps."""
+        cdef Py_ssize_t index
+        for index in range(len(self.returned) - 1, -1, -1):
+            if Py_REFCNT(PyList_GET_ITEM(self.returned, index)) == 1:
+                self.table.lazy_free.append(self.returned.pop(index))
         return 0
 
     cdef tuple tuple_of(self, Record* record):
@@ -187,6 +204,7 @@ class EagerSnapshot(list):
     """Eager alternative to `Snapshot`: a list of (key, value, deadline, stamp)."""
 
     count = property(len)
+    __hash__ = object.__hash__
 
     def take(self, limit=256):
         """Return the next records; an empty list at the end."""

@@ -7,6 +7,7 @@ each batch, and a StoreFile starts each file.
 from __future__ import annotations
 
 import struct
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -21,6 +22,7 @@ from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
 from hypercache.persistence.raft.records import BadRecord
 from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_READ_BYTES, PERSIST_RECORD_MAX_BYTES
 from hypercache.resp.replies import bulks
+from hypercache.values import Encoded
 from hypercache.wire import Operation
 from hypercache.wire.events import Extended
 from hypercache.wire.extension import Extension, More, Part, decode_extended, encode_extension
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
     from hypercache.store.operation_log import Delta, LoggedOperation
     from hypercache.store.table import Frozen, Row
+    from hypercache.values._pieces import Piece
 
 if COMPILED:
     from hypercache.core._compiled import frames_of_copy, frames_of_journals, frames_of_keys
@@ -85,9 +88,13 @@ class Batch:
 
     def take(self) -> bytes:
         """Return the frames and reset the builder."""
+        self.count = 0
+        return self.take_frames()
+
+    def take_frames(self) -> bytes:
+        """Return the frames so far. The batch continues."""
         data = b"".join(self._pieces)
-        self._pieces = []
-        self.count = self.size = 0
+        self._pieces, self.size = [], 0
         return data
 
     def put(self, store: bytes, key: bytes, value: bytes, deadline: int, stamp: int, vector: dict[int, int] | None = None) -> None:
@@ -99,6 +106,36 @@ class Batch:
             self._add_extended(set_message(store.decode(), key, value, ttl), stamp, More(vector) if vector is not None else None)
         else:
             self._add(_SET, ttl, store, key, value, stamp)
+
+    def put_pieces(
+        self,
+        store: bytes,
+        key: bytes,
+        pieces: Iterator[Piece],
+        deadline: int,
+        stamp: int,
+        vector: dict[int, int] | None,
+        *,
+        is_string: bool,
+    ) -> Iterator[None]:
+        """Like `put`, for a value in pieces. It yields after each piece and each chunk, and the caller may then `take_frames`."""
+        # Each chunk states the total size, so all must be encoded before the first is added.
+        chunks: deque[bytearray] = deque([bytearray()])
+        for piece in pieces:
+            if len(chunks[-1]) >= PERSIST_BATCH_BYTES:
+                chunks.append(bytearray())
+            chunks[-1] += piece
+            yield None
+        message = set_message(store.decode(), key, b"" if is_string else Encoded(), ttl_of(deadline, stamp))
+        first, offset, size = self.count, 0, sum(map(len, chunks))
+        while offset < size:
+            chunk: Any = memoryview(chunks.popleft())
+            part = Part(first, offset, size) if len(chunk) < size else None
+            self._add_extended(
+                replace(message, value=chunk), stamp, More(vector, part=part) if part or vector is not None else None
+            )
+            offset += len(chunk)
+            yield None
 
     def put_frozen(self, store: bytes, copy: Frozen, limit: int) -> list[Row] | None:
         """Add about ``limit`` records from a frozen table, or fewer if the batch fills up.

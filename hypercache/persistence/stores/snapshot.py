@@ -12,6 +12,8 @@ from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_S
 from hypercache.persistence.stores.records import BASE, END, FORMAT, SNAPSHOT, Batch
 from hypercache.persistence.stores.segments import NO, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.values import encoded
+from hypercache.values._pieces import encoded_pieces, is_plain_string
+from hypercache.values._versions import large_value
 from hypercache.wire.messages import LogBatch, StoreFile
 
 if TYPE_CHECKING:
@@ -110,7 +112,11 @@ def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int
 
     The iterator yields data, or None at points where the caller may pause. ``copies`` is as in `Batch.copies`.
     """
-    frozen = [(store, store.freeze(), store.vectors(), store.floor, store.stamp) for store in stores if store.log is None]
+    frozen = [
+        (store, store.freeze(reads_versions=True), store.vectors(), store.floor, store.stamp)
+        for store in stores
+        if store.log is None
+    ]
     batch = Batch()
     for store, _, _, _, stamp in frozen:
         name = store.name.encode()
@@ -148,8 +154,14 @@ def _chunks(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], 
                 break
             for key, value, deadline, stamp in rows:
                 vector = vectors.seen_by(key, stamp) if vectors is not None else None
-                batch.put(name, key, encoded(value), deadline, stamp, vector)
-                if batch.size >= PERSIST_BATCH_BYTES:
+                large = large_value(value, copy)
+                if large is None:
+                    batch.put(name, key, encoded(value), deadline, stamp, vector)
+                else:
+                    pieces = encoded_pieces(large)
+                    for _ in batch.put_pieces(name, key, pieces, deadline, stamp, vector, is_string=is_plain_string(large)):
+                        yield batch.take_frames() if batch.size >= PERSIST_BATCH_BYTES else None
+                if large is not None or batch.size >= PERSIST_BATCH_BYTES:
                     yield _finish_batch(batch)
             yield _finish_batch(batch) if batch.size >= PERSIST_BATCH_BYTES else None
     if batch.count:

@@ -61,9 +61,9 @@ def test_a_snapshot_between_two_deadline_changes_of_a_batch_is_recovered(monkeyp
     node, client = logging_node("list")
     freeze = Store.freeze
 
-    def freeze_between_changes(store: Store) -> Any:
+    def freeze_between_changes(store: Store, **options: bool) -> Any:
         client.run("EXPIRE", "k", 1000)
-        frozen = freeze(store)
+        frozen = freeze(store, **options)
         client.run("EXPIRE", "k", 2000)
         return frozen
 

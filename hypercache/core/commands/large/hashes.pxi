@@ -13,6 +13,7 @@ cdef class LargeHash:
     """
 
     cdef Dict entries
+    cdef public dict versions  # see `hypercache.values._versions`
 
     def __cinit__(self, pairs=()):
         if not dict_init(&self.entries):
@@ -81,6 +82,7 @@ cdef class LargeHash:
         cdef Argument name, string
         view_bytes(field, &name)
         view_bytes(value, &string)
+        save_for_versions(self, self.versions, &self.entries, &name, False)
         return hash_set(&self.entries, &name, &string) == 1
 
     def put_keeping_ttl(self, bytes field not None, bytes value not None):
@@ -91,7 +93,19 @@ cdef class LargeHash:
         """Remove a field. Return whether it existed."""
         cdef Argument string
         view_bytes(field, &string)
+        save_for_versions(self, self.versions, &self.entries, &string, True)
         return drop_field(&self.entries, &string)
+
+    def rows(self, uint32_t begin, uint32_t end):
+        """Return the fields and values in a range of indexes, as one flat list."""
+        cdef list found = []
+        cdef Argument string
+        cdef uint32_t index
+        for index in range(begin, min(end, self.entries.count)):
+            found.append(member_bytes(self.entries.ptr[index]))
+            view_value(self.entries.ptr[index], &string)
+            found.append(bytes_of(&string))
+        return found
 
     def copied(self):
         """Return a copy."""

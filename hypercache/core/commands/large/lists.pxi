@@ -98,7 +98,7 @@ cdef class LargeList:
         return remove_equal(&self.chunks, &string, count)
 
     def copied(self):
-        """Return a copy."""
+        """Return a copy. It costs one pointer per chunk."""
         cdef LargeList copy = LargeList()
         if not copy_chunks(&self.chunks, &copy.chunks):
             raise MemoryError
@@ -156,7 +156,7 @@ cdef bint insert_at_pivot(ChunkList* chunks, Argument* pivot, Argument* string, 
     return True
 
 
-cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) noexcept nogil:
+cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) except -1:
     """Remove occurrences of an element as LREM does. Return the number removed."""
     cdef int64_t left = chunks.total, gone = 0
     cdef uint32_t which = chunks.used - 1 if count < 0 else 0, pos
@@ -176,9 +176,11 @@ cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) no
             size = element_bytes(string.size)
             if is_same(&string, wanted):
                 element.chunk, element.offset = which, pos
-                # Shrinking cannot fail.
-                splice_element(chunks, element, size, NULL)
+                if not splice_element(chunks, element, size, NULL):
+                    raise MemoryError
+                chunk = chunk_at(chunks, which)
                 chunk.count -= 1
+                chunks.total -= 1
                 left -= 1
                 gone += 1
             elif count >= 0:
@@ -194,7 +196,6 @@ cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) no
         which = which - 1 if count < 0 else which + 1
         if which == chunks.used:
             break
-    chunks.total -= gone
     return gone
 
 

@@ -12,6 +12,7 @@ cdef class LargeSet:
 
     cdef Dict entries
     cdef bint has_non_integers
+    cdef public dict versions  # see `hypercache.values._versions`
 
     def __cinit__(self, members=(), has_words=False):
         self.has_non_integers = has_words
@@ -50,6 +51,7 @@ cdef class LargeSet:
         """Remove a member. Return whether it existed."""
         cdef Argument string
         view_bytes(member, &string)
+        save_for_versions(self, self.versions, &self.entries, &string, True)
         return drop_from_set(self, &string)
 
     def scan(self, cursor, count):
@@ -68,6 +70,14 @@ cdef class LargeSet:
     def shown(self, packing):
         """Return the members in the order in which Redis would return them, if that is defined."""
         return sorted(self, key=int) if self.is_intset(packing) else list(self)
+
+    def rows(self, uint32_t begin, uint32_t end):
+        """Return the members in a range of indexes, as one flat list."""
+        cdef list found = []
+        cdef uint32_t index
+        for index in range(begin, min(end, self.entries.count)):
+            found.append(member_bytes(self.entries.ptr[index]))
+        return found
 
     def copied(self):
         """Return a copy."""

@@ -14,6 +14,7 @@ cdef class LargeSortedSet:
 
     cdef Dict entries
     cdef ScoreIndex ranks
+    cdef public dict versions  # see `hypercache.values._versions`
 
     def __cinit__(self, pairs=()):
         if not dict_init(&self.entries):
@@ -76,12 +77,14 @@ cdef class LargeSortedSet:
         """Set a member's score."""
         cdef Argument string
         view_bytes(member, &string)
+        save_for_versions(self, self.versions, &self.entries, &string, False)
         put_score(self, &string, score)
 
     def discard(self, bytes member not None):
         """Remove a member. Return whether it existed."""
         cdef Argument string
         view_bytes(member, &string)
+        save_for_versions(self, self.versions, &self.entries, &string, True)
         return drop_scored(self, &string)
 
     def rank(self, bytes member not None):
@@ -111,6 +114,15 @@ cdef class LargeSortedSet:
             )
         # Appending a zero byte gives the next string in order.
         return bisect_left(self.order, member + b"\0" if with_it else member, key=itemgetter(1))
+
+    def rows(self, uint32_t begin, uint32_t end):
+        """Return the members and scores in a range of indexes, as one flat list."""
+        cdef list found = []
+        cdef uint32_t index
+        for index in range(begin, min(end, self.entries.count)):
+            found.append(member_bytes(self.entries.ptr[index]))
+            found.append(entry_score(self.entries.ptr[index]))
+        return found
 
     def copied(self):
         """Return a copy."""

@@ -1,0 +1,199 @@
+"""How a snapshot and the writers share a large value. Nobody waits, and the value is not copied whole.
+
+A snapshot reads a large value in batches, between which commands run. A writer calls `keep_versions`, or takes a `shallow_copy`:
+
+    value                    the writer gets                  the snapshot keeps
+    hash, set, sorted set    the value itself                 a `Version`: the old state of each element that changes
+    list, stream, blob       a copy that shares the blocks    the value itself
+    any small value          a copy                           the value itself
+
+A hash, set or sorted set has its versions in the attribute ``versions``, by a weak reference to their snapshot. Its methods call
+``save`` on each of them before they change an element. The compiled commands do not, so they leave writes to Python while a table
+has a snapshot. A Raft snapshot is read on another thread, so one lock guards all versions.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections import deque
+from itertools import chain, islice, repeat
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.limits import KIB
+from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.hashes import Hash
+from hypercache.values.lists import List
+from hypercache.values.registry import measured, type_of
+from hypercache.values.sets import Set
+from hypercache.values.streams import Stream
+from hypercache.values.tags import Tagged
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+PIECE_BYTES: Final = 256 * KIB
+"""A value that takes more memory is *large*. A batch has about this much of it."""
+
+BATCH_MAX_COUNT: Final = 2048
+_IN_PLACE_MIN_PIECES_COUNT: Final = 2
+"""A read can double the size of a hash (`Hash.fields`). One that a snapshot has found to be small must still be copied."""
+
+_lock: Final = threading.Lock()
+
+
+def batch_count(count: int, size: int) -> int:
+    """Return the number of elements per batch, for ``count`` elements that take ``size`` bytes."""
+    return max(1, min(BATCH_MAX_COUNT, count * PIECE_BYTES // max(1, size)))
+
+
+class Version:
+    """The state of a value that does not change. Its elements can be read once."""
+
+    def __init__(self, value: Any) -> None:
+        self.kind: Final = type_of(value)
+        self.size: Final = measured(value)
+        self.count: Final = len(value) if hasattr(value, "__len__") else 0
+        self.soonest: Final = value.soonest if type(value) is ExpiringHash else 0  # the earliest deadline of a field
+        self._step = batch_count(self.count, self.size)
+        self._position = 0  # the number of elements that were read
+
+    def read(self, value: Any) -> list[Any]:
+        """Return the next elements of a collection as one flat list; an empty one at the end."""
+        begin, self._position = self._position, min(self.count, self._position + self._step)
+        return self._rows(value, begin, self._position) if begin < self.count else []
+
+    def _rows(self, value: Any, begin: int, end: int) -> list[Any]:
+        if self.kind.values is List:
+            return list(value.cut(begin, end))
+        if self.kind.values is Set:
+            return list(value[begin:end])
+        return [item for score, member in value.order[begin:end] for item in (member, score)]
+
+
+class IndexVersion(Version):
+    """A version of a compiled hash, set or sorted set, whose elements are in an array."""
+
+    def __init__(self, value: Any) -> None:
+        super().__init__(value)
+        self._saved: dict[int, dict[int, list[Any]]] = {}  # old elements, by their batch and then by their index
+
+    def save(self, value: Any, index: int) -> None:
+        """Keep the element at an index, which is about to be changed, moved or removed."""
+        with _lock:
+            if self._position <= index < self.count:
+                saved = self._saved.setdefault(index // self._step, {})
+                if index not in saved:
+                    saved[index] = value.rows(index, index + 1)
+
+    def _rows(self, value: Any, begin: int, end: int) -> list[Any]:
+        rows: list[Any] = value.rows(begin, end)
+        # If the array has shrunk, the missing elements are appended in order.
+        for index, row in sorted(self._saved.pop(begin // self._step, {}).items()):
+            start = (index - begin) * len(row)
+            rows[start : start + len(row)] = row
+        return rows
+
+
+class FieldVersion(Version):
+    """A version of a `Hash`. An element is a field and its value, and for an `ExpiringHash` also its deadline or 0."""
+
+    def __init__(self, value: Hash) -> None:
+        super().__init__(value)
+        self._deadlines = value.deadlines if isinstance(value, ExpiringHash) else {}
+        self._fields: Iterator[bytes] | None = None  # the hash's own iterator, once the first batch is read
+        # The unread fields, once one has been added or removed: that invalidates the iterators of a dict.
+        self._batches: deque[tuple[bytes, ...]] | None = None
+        self._old_texts: dict[bytes, bytes] = {}
+        self._old_deadlines: dict[bytes, int] = {}
+        self._added: set[bytes] = set()
+
+    def save(self, value: Hash, field: bytes, *, removes: bool) -> None:
+        """Keep a field that is about to be set or removed, or whose deadline is about to change."""
+        with _lock:
+            if self._position == self.count:
+                return
+            if self._batches is None and (removes or field not in value):
+                self._batches = deque(iter(lambda: self._next_fields(value), ()))
+                self._fields = None
+            if field in self._old_texts:
+                return
+            if field not in value:
+                self._added.add(field)
+            elif field not in self._added:
+                self._old_texts[field], self._old_deadlines[field] = value[field], self._deadlines.get(field, 0)
+            elif removes:
+                self._added.remove(field)
+
+    def _next_fields(self, value: Hash) -> tuple[bytes, ...]:
+        if self._fields is None:
+            self._fields = iter(value)
+        return tuple(islice(self._fields, self._step))
+
+    def _rows(self, value: Any, begin: int, end: int) -> list[Any]:
+        fields = self._next_fields(value) if self._batches is None else self._batches.popleft()
+        columns: list[Iterable[Any]] = [fields, map(self._old_texts.pop, fields, map(value.get, fields))]
+        if self.soonest:
+            columns.append(map(self._old_deadlines.pop, fields, map(self._deadlines.get, fields, repeat(0))))
+        if end == self.count:
+            self._fields = None
+        return list(chain.from_iterable(zip(*columns, strict=True)))
+
+
+class LargeValue:
+    """A large value as it was when a snapshot was taken.
+
+    Attributes:
+        value: the stored object, without tags. A hash, set or sorted set may have changed since: read those with `batches`.
+        tags: the tag list.
+        version: its type, size and number of elements.
+    """
+
+    def __init__(self, value: Any, tags: bytes, version: Version) -> None:
+        self.value: Final = value
+        self.tags: Final = tags
+        self.version: Final = version
+
+    def batches(self) -> Iterator[list[Any]]:
+        """Yield the elements of a list, set, sorted set or hash, as flat lists."""
+        while True:
+            with _lock:
+                rows = self.version.read(self.value)
+            if not rows:
+                return
+            yield rows
+
+
+def large_value(stored: Any, snapshot: object) -> LargeValue | None:
+    """Return the value of a snapshot's row if it is large, or has been. Otherwise the caller must encode it at once."""
+    value, tags = (stored.value, stored.tags) if type(stored) is Tagged else (stored, b"")
+    if not hasattr(value, "versions"):
+        return LargeValue(value, tags, Version(value)) if measured(value) > PIECE_BYTES else None
+    with _lock:
+        return LargeValue(value, tags, _version(value, snapshot)) if value.versions or value.size > PIECE_BYTES else None
+
+
+def keep_versions(value: Any, snapshots: Iterable[object]) -> bool:
+    """Let a value change in place while snapshots need its current state. Return False if the writer needs a `shallow_copy`."""
+    if not hasattr(value, "versions") or value.size <= _IN_PLACE_MIN_PIECES_COUNT * PIECE_BYTES:
+        return False
+    with _lock:
+        for snapshot in snapshots:
+            _version(value, snapshot)
+    return True
+
+
+def shallow_copy(value: Any) -> Any:
+    """Return a copy for a writer. The original must not change while both are in use."""
+    return value.fork() if type(value) is Stream else type_of(value).copy(value)
+
+
+def _version(value: Any, snapshot: object) -> Version:
+    """Return a snapshot's version of a value. If there is none, the value has not changed since the snapshot was taken."""
+    if value.versions is None:
+        value.versions = {}
+    version: Version | None = value.versions.get(weakref.ref(snapshot))
+    if version is None:
+        version = FieldVersion(value) if isinstance(value, Hash) else IndexVersion(value)
+        value.versions[weakref.ref(snapshot, value.versions.pop)] = version
+    return version
