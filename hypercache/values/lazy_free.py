@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.registry import Opaque
+from hypercache.values.streams import Consumer, Group
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,11 +28,13 @@ def free_step(value: Any) -> bool:
     for container in _containers_in(value):
         count = min(len(container), _STEP_COUNT)
         if isinstance(container, list):
-            # A nested container may itself be large.
-            if isinstance(container[-1], _CONTAINERS):
-                count = 1
-            del container[-count:]
+            # An item may be a block of many elements. It must not be emptied, because another stream may share it.
+            weight = 1 + sum(map(len, _containers_in(container[-1])))
+            del container[-max(1, _STEP_COUNT // weight) :]
         elif isinstance(container, dict):
+            if isinstance(last := next(reversed(container.values())), Group | Consumer):
+                # It may have many pending entries.
+                count = 0 if free_step(last) else 1
             for _ in range(count):
                 dict.popitem(container)
         else:

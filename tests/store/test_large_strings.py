@@ -7,10 +7,12 @@ import pytest
 from hypercache.core import COMPILED, REASON
 from hypercache.store.store import Store
 from hypercache.values import free_step, type_of
+from hypercache.values.encoding_limits import Packing
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
 from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
+from hypercache.values.streams import Pending, Stream
 from tests.store.stores import make
 
 LONG = 3 << 20
@@ -109,6 +111,21 @@ def test_large_collection_is_freed_incrementally(value: Set | List | Hash | Sort
         assert steps < 1000
     assert steps >= 5
     assert len(value) == 0
+
+
+def test_stream_is_freed_a_few_nodes_and_pending_entries_at_a_time() -> None:
+    stream, packing = Stream(), Packing()
+    group = stream.create_group(b"g", (0, 0), 0)
+    group.consumer(b"c", 0)
+    for number in range(1, 6001):
+        stream.add((number, 0), (b"f", b"v"), packing)
+        group.deliver((number, 0), b"c", Pending(b"c", 0, 1))
+    shared, left = stream.nodes[-1], (len(stream.nodes), len(group.pending))
+    while free_step(stream):
+        before, left = left, (len(stream.nodes), len(group.pending))
+        assert before[0] - left[0] <= 10
+        assert before[1] - left[1] <= 2000
+    assert (left, len(shared.ids)) == ((0, 0), 100)
 
 
 @pytest.mark.skipif(not COMPILED, reason="in Python a flush takes all at once")
