@@ -185,6 +185,7 @@ class RequestBuilder:
         trace: Trace | None = None,
         base_stamp: int = 0,
         flags: int = 0,
+        record: RecordLike | None = None,
     ) -> EncodedRequest | None:
         """Return the request that replicates a key, or None if there is nothing to send.
 
@@ -198,9 +199,10 @@ class RequestBuilder:
             trace: the trace of the write, if it is traced.
             base_stamp: the stamp at which the peer holds the key; 0 if unknown.
             flags: `Operation.PART` for a part of a unit, otherwise 0.
+            record: the key's current record, if it has been encoded ahead.
         """
         route = _Route(number, stream, trace, flags)
-        record = store.record(key)
+        record = record or store.record(key)
         resolver = store.conflict_resolver
         # A copy repairs the peer, so it needs the current version.
         if resolver is not None and resolver.displaced and self.extended and change is not COPIED:

@@ -27,7 +27,7 @@ from hypercache.values.lists import List
 from hypercache.values.registry import measured, type_of
 from hypercache.values.sets import Set
 from hypercache.values.streams import Stream
-from hypercache.values.tags import Tagged
+from hypercache.values.tags import Tagged, without_tags
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -149,9 +149,9 @@ class LargeValue:
         version: its type, size and number of elements.
     """
 
-    def __init__(self, value: Any, tags: bytes, version: Version) -> None:
-        self.value: Final = value
-        self.tags: Final = tags
+    def __init__(self, stored: Any, version: Version) -> None:
+        self.value: Final = without_tags(stored)
+        self.tags: Final[bytes] = stored.tags if type(stored) is Tagged else b""
         self.version: Final = version
 
     def batches(self) -> Iterator[list[Any]]:
@@ -166,11 +166,16 @@ class LargeValue:
 
 def large_value(stored: Any, snapshot: object) -> LargeValue | None:
     """Return the value of a snapshot's row if it is large, or has been. Otherwise the caller must encode it at once."""
-    value, tags = (stored.value, stored.tags) if type(stored) is Tagged else (stored, b"")
+    value = without_tags(stored)
     if not hasattr(value, "versions"):
-        return LargeValue(value, tags, Version(value)) if measured(value) > PIECE_BYTES else None
+        return unchanging(stored) if measured(value) > PIECE_BYTES else None
     with _lock:
-        return LargeValue(value, tags, _version(value, snapshot)) if value.versions or value.size > PIECE_BYTES else None
+        return LargeValue(stored, _version(value, snapshot)) if value.versions or value.size > PIECE_BYTES else None
+
+
+def unchanging(stored: Any) -> LargeValue:
+    """Return a value that is not in a snapshot. The caller must stop reading it if it changes."""
+    return LargeValue(stored, _new_version(without_tags(stored)))
 
 
 def keep_versions(value: Any, snapshots: Iterable[object]) -> bool:
@@ -194,6 +199,11 @@ def _version(value: Any, snapshot: object) -> Version:
         value.versions = {}
     version: Version | None = value.versions.get(weakref.ref(snapshot))
     if version is None:
-        version = FieldVersion(value) if isinstance(value, Hash) else IndexVersion(value)
-        value.versions[weakref.ref(snapshot, value.versions.pop)] = version
+        version = value.versions[weakref.ref(snapshot, value.versions.pop)] = _new_version(value)
     return version
+
+
+def _new_version(value: Any) -> Version:
+    if isinstance(value, Hash):
+        return FieldVersion(value)
+    return IndexVersion(value) if hasattr(value, "versions") else Version(value)

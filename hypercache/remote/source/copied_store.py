@@ -14,6 +14,7 @@ from hypercache.remote.source.encoder import RecordEncoder
 from hypercache.remote.source.slots import QueriedSlots, SlotStates, large_last
 from hypercache.replication.sync.diff import keys_of
 from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
+from hypercache.store._encoded_ahead import AHEAD_MIN_BYTES
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
@@ -218,10 +219,12 @@ class CopiedStore:
         self._waiting, self._changed_at, sent.copied, self._requeued_slots = {}, None, self._requeued_slots, 0
         if store is not None and store.floor > self._sent_floor and slots.assigned:
             section.floor, sent.has_floor, self._sent_floor = stamp_bytes(store.floor), True, store.floor
-        if may_copy and now >= self._copies_after and not (store is not None and store.settles):
+        copies = may_copy and now >= self._copies_after and not (store is not None and store.settles)
+        if copies and self.encoder.step_ahead():
+            copies = False
+        if copies:
             may_list = self._held_count < self._keys_max
             if slots.ready and (not self.is_whole or self._is_partial or slots.ready == slots.syncing or not may_list):
-                sent.since = self._syncing_since
                 self._release(sent)
             if query := slots.next_query(store, self._placement.unserved(self.name, slots.assigned), may_list=may_list):
                 section.query, sent.queried = query
@@ -229,6 +232,8 @@ class CopiedStore:
         if store is not None and sent.keys:
             self.encoder.encode(store, sent.keys, section)
             self.sent_bytes += sum(map(len, section.batches)) + sum(len(each.data) for each in section.large)
+        if copies and not self.encoder.is_encoding_ahead:
+            self.encoder.discard_ahead()
         return (section, sent) if sent.keys or sent.has_floor or sent.queried else None
 
     def _release(self, sent: Sent) -> None:
@@ -239,6 +244,9 @@ class CopiedStore:
         is_atomic = self.is_whole and not self._is_partial
         if is_atomic and store is not None:
             is_atomic = store.count_among(missing) <= REMOTE_ATOMIC_MISSING_COUNT
+        keys: list[bytes] = []
+        large: list[bytes] = []
+        is_split = False
         for slot in large_last(store, with_keys) if store is not None else ():
             assert store is not None
             held = self._held[slot]
@@ -248,21 +256,28 @@ class CopiedStore:
                 self._held_count += len(held)
             while held and size - largest <= REMOTE_ATOMIC_BYTES:
                 key, _ = held.popitem()
-                sent.keys.append(key)
+                keys.append(key)
                 key_size = self.encoder.size_of(store, key)
+                if key_size >= AHEAD_MIN_BYTES:
+                    large.append(key)
                 size, largest, self._held_count = size + key_size, max(largest, key_size), self._held_count - 1
             if held:
-                sent.is_partial = True
+                is_split = True
                 break
             released.append(slot)
             if size >= REMOTE_STEP_BYTES and not is_atomic:
                 break
-        copied = flags_of(released)
-        sent.copied |= copied
         slots.put_off(flags_of(visited))
+        if store is not None and self.encoder.encode_ahead(store, large):
+            # The same keys are taken again once their values are encoded.
+            self._keep(reversed(keys))
+            return
+        copied = flags_of(released)
+        sent.keys += keys
+        sent.since, sent.copied = self._syncing_since, sent.copied | copied
         slots.stream(slots.ready & ~with_keys | copied)
         self._is_partial = self.is_whole and bool(slots.syncing)
-        sent.is_partial = sent.is_partial or self._is_partial
+        sent.is_partial = sent.is_partial or is_split or self._is_partial
         self._pass_floor(sent.keys)
 
     def _pass_floor(self, keys: Iterable[bytes]) -> None:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_batches import encode_keys_batch
 from hypercache.limits import KIB
 from hypercache.remote.messages import LargeRecord, stamp_bytes
+from hypercache.store._encoded_ahead import EncodedAhead, is_slow_to_encode
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterable
 
     from hypercache.remote.messages import Section
     from hypercache.store import Store
@@ -26,6 +27,36 @@ class RecordEncoder:
     def __init__(self) -> None:
         self._resent_bytes = 0
         self._versions: dict[bytes, int] = {}
+        self._ahead: dict[bytes, EncodedAhead] = {}  # the large values of the next step of a copy
+        self._unfinished: list[EncodedAhead] = []
+
+    @property
+    def is_encoding_ahead(self) -> bool:
+        """Whether `step_ahead` has work to do."""
+        return bool(self._unfinished)
+
+    def encode_ahead(self, store: Store, keys: Iterable[bytes]) -> bool:
+        """Begin to encode the keys that are slow to encode. Return True if the step of the copy must wait for that.
+
+        A step waits only once, although it may then have other keys. Otherwise it might never be sent.
+        """
+        if self._ahead:
+            return False
+        for key in keys:
+            if (record := store.record(key)) is not None and is_slow_to_encode(record):
+                self._ahead[key] = EncodedAhead(store, key, record)
+        self._unfinished = list(self._ahead.values())
+        return bool(self._ahead)
+
+    def step_ahead(self) -> bool:
+        """Do one step of encoding ahead. Return False if nothing is left to do."""
+        while self._unfinished and not self._unfinished[-1].step():
+            self._unfinished.pop()
+        return bool(self._unfinished)
+
+    def discard_ahead(self) -> None:
+        """Release the values that were encoded ahead."""
+        self._ahead, self._unfinished = {}, []
 
     def take_resent_bytes(self) -> int:
         """Return and reset the size of the values that were sent in full although the standby had an earlier version."""
@@ -36,6 +67,7 @@ class RecordEncoder:
         """Send the next change of some keys, or of all, in full."""
         if keys is None:
             self._versions.clear()
+            self.discard_ahead()
         for key in self._versions.keys() & keys if keys and self._versions else ():
             del self._versions[key]
 
@@ -65,6 +97,7 @@ class RecordEncoder:
             log.begin_at(key, stamp)
         if commands is not None and 2 * len(commands) < record.size:
             return LargeRecord(key, stamp_bytes(stamp), record.deadline, commands, base=stamp_bytes(base))
-        value = record.value
+        value = ((self._ahead[key].record() if key in self._ahead else None) or record).value
         self._resent_bytes += len(value) if base else 0
-        return LargeRecord(key, stamp_bytes(stamp), record.deadline, bytes(value), type(value) is not bytes)
+        data: Any = value if type(value) is bytes else memoryview(value)
+        return LargeRecord(key, stamp_bytes(stamp), record.deadline, data, type(value) is not bytes)

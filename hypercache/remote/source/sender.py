@@ -378,6 +378,7 @@ class Sender:
                 sections.append(cut[0])
                 sent_by_store[each] = cut[1]
                 has_copied = has_copied or (copies and (cut[1].queried is not None or each.sent_bytes > size + limits.KIB))
+            has_copied = has_copied or (copies and each.encoder.is_encoding_ahead)
         resent_bytes = sum(each.encoder.take_resent_bytes() for each in sent_by_store)
         self._next_cut_at = now + resent_bytes / limits.FEED_RESEND_BYTES_PER_SECOND
         if sections or self._is_idle():

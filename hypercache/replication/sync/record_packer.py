@@ -8,6 +8,7 @@ from hypercache.changes.record_codec import EVICTED, RECORD, RECORD_BYTES, TOMBS
 
 if TYPE_CHECKING:
     from collections import deque
+    from collections.abc import Callable
 
     from hypercache.changes.message_builder import RecordLike
     from hypercache.wire.messages import QuorumRecord
@@ -31,7 +32,9 @@ class PackedStore(Protocol):
         ...
 
 
-def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -> tuple[list[QuorumRecord], list[bytes], int]:
+def pack(
+    store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int, is_slow: Callable[[Any], bool] = lambda _: False
+) -> tuple[list[QuorumRecord], list[bytes], int]:
     """Pop keys from the left until a message is full, and encode their records or tombstones.
 
     Args:
@@ -39,6 +42,7 @@ def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -
         keys: the keys. Processed keys are removed.
         max_bytes: maximum number of keys to process.
         longest: maximum total size of the records, in bytes.
+        is_slow: whether a record is slow to encode. It is taken only as the first key, so that the caller can encode it ahead.
 
     Returns:
         The records, the keys that need a message of their own, and the records' total size in bytes.
@@ -49,9 +53,13 @@ def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -
     records: list[QuorumRecord] = []
     large: list[bytes] = []
     size = 0
-    for _ in range(min(max_bytes, len(keys))):
+    for index in range(min(max_bytes, len(keys))):
         key = keys[0]
         record = store.record(key)
+        if record is not None and is_slow(record):
+            if not index:
+                large.append(keys.popleft())
+            break
         if record is None:
             stamp, deadline, value = store.tombstone(key), 0, b""
             if not stamp:
