@@ -79,6 +79,7 @@ class Consensus:
         clock: IReactorTime,
         limits: ConsensusLimits,
         failed: Callable[[BaseException], None],
+        prepare_freeze: Callable[[], bool] = lambda: True,  # called while a snapshot is due, until it returns True
     ) -> None:
         self.raft = raft
         self.changed: Listeners[[]] = Listeners()  # called when the leader, term or configuration changes
@@ -97,7 +98,7 @@ class Consensus:
         self._proposals = Proposals(raft, boot, machine.prepare, timeout=timeout_ticks, resend=resend)
         self._reads = Reads(raft, boot, timeout=timeout_ticks, resend=resend)
         self.applying = EntryApplier(machine, raft.node_id, self._proposals.answered)
-        self._snapshots = Snapshots(raft, self.applying, storage, journal, snapshot_journal, limits, self._fail)
+        self._snapshots = Snapshots(raft, self.applying, storage, journal, snapshot_journal, limits, self._fail, prepare_freeze)
         # The readies being written, and those queued for the next write.
         self._writing: list[Ready] = []
         self._waiting: list[Ready] = []

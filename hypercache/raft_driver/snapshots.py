@@ -31,6 +31,7 @@ class Snapshots:
         own_journal: Journal,
         limits: ConsensusLimits,
         failed: Callable[[BaseException], None],
+        prepare_freeze: Callable[[], bool] = lambda: True,
     ) -> None:
         self._raft = raft
         self._applying = applying
@@ -39,6 +40,7 @@ class Snapshots:
         self._own_journal = own_journal
         self._limits = limits
         self._failed = failed
+        self._prepare_freeze = prepare_freeze
         self._busy = False
         # Log growth that triggers the next snapshot. It is raised after an attempt fails on a full disk.
         self._wanted_bytes = limits.snapshot_after
@@ -55,6 +57,8 @@ class Snapshots:
         meta = SnapshotMeta(applied, log.term_of(applied), log.configuration_at(applied))
         if not meta.configuration.voters:
             # The initial configuration is not in the log, so a new node can apply entries before it knows any configuration.
+            return
+        if not self._prepare_freeze():
             return
         self._busy = True
         stream = self._applying.freeze()

@@ -217,6 +217,10 @@ class RaftStores:
 
     # Snapshots
 
+    def prepare_freeze(self) -> bool:
+        """Do a short part of the work that open backups would add to `freeze`. Return True if none is left."""
+        return all(store.prepare_freeze() for store in self._by_number.values())
+
     def freeze(self) -> Iterator[bytes]:
         """Return a point-in-time snapshot as chunks, which may be consumed later or on another thread."""
         frozen = [(number, store.freeze(reads_versions=True)) for number, store in sorted(self._by_number.items())]

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 NO_SNAPSHOT: Final = "NOSNAPSHOT the snapshot is not open, has expired, or was on a node that has restarted"
+_PREPARE_REST_SECONDS: Final = 0.002
 _ALL_SLOTS: Final = b"\1" * SLOTS
 
 
@@ -79,6 +80,15 @@ class Snapshots:
         self.clock = clock
         self.backups: dict[Session, Backup] = {}
         self.leases: dict[bytes, Lease] = {}
+        self._preparing: Any = None  # the timer of `prepare`
+
+    def prepare(self, stores: Sequence[StoreLike]) -> bool:
+        """Return True if a snapshot of the stores takes little time now. Otherwise work towards that in the background."""
+        if all(each.prepare_freeze() for each in stores):
+            return True
+        if self._preparing is None or not self._preparing.active():
+            self._preparing = self.clock.callLater(_PREPARE_REST_SECONDS, self.prepare, stores)
+        return False
 
     def lease(self, token: bytes) -> Lease:
         """Return a backup's lease, which is created if necessary. Raises CommandError if there are too many."""

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     EncodeRow = Callable[[Row], bytes | Iterator[Piece]]
 
 _STEP_RECORDS_COUNT: Final = 256
+_PREPARE_STEPS_COUNT: Final = 8
 _READ_STEPS_MAX_COUNT: Final = 1024
 _READ_SLICE_SECONDS: Final = 0.005
 """Each read costs its client a round trip, so this is longer than the slices of a snapshot to disk."""
@@ -141,6 +142,11 @@ def open_snapshot(store: Store, owned: bytes, now_ms: int, encode: EncodeRow = b
 def open_snapshots(store: Store) -> list[RdbSnapshot]:
     """Return the snapshots that backups are reading."""
     return [each for reference in store._rdb_snapshots if (each := reference()) is not None and not each.is_finished]
+
+
+def prepare_freeze(store: Store) -> bool:
+    """Scan some records of the backups into memory, which `Store.freeze` would do for all at once. Return True if none is left."""
+    return not all(any(each.detach_step() for each in open_snapshots(store)) for _ in range(_PREPARE_STEPS_COUNT))
 
 
 def is_being_saved(store: Store) -> bool:

@@ -939,6 +939,7 @@ class Store:
 
     open_snapshot = rdb_snapshot.open_snapshot
     open_snapshots = rdb_snapshot.open_snapshots
+    prepare_freeze = rdb_snapshot.prepare_freeze
     is_being_saved = rdb_snapshot.is_being_saved
 
     def become(self, other: Store) -> None:

@@ -169,6 +169,7 @@ class Member:
         self.sent: list[Outbound] = []
         self._options = options
         self._limits = limits
+        self.may_freeze = True
         self._boot = 0
         self.start()
 
@@ -197,6 +198,7 @@ class Member:
             clock=self.group.clock,
             limits=self._limits,
             failed=self.failures.append,
+            prepare_freeze=lambda: self.may_freeze,
         )
         self.driver.start()
 

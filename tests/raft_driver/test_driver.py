@@ -279,6 +279,17 @@ def test_log_is_compacted_and_a_lagging_node_gets_the_snapshot() -> None:
     assert group[3].driver.raft.log.snapshot.index > 30
 
 
+def test_a_due_snapshot_waits_until_the_state_machine_is_prepared() -> None:
+    group = Group(1, snapshot_after=300)
+    leader = group.elect(1)
+    for may_freeze in (False, True):
+        leader.may_freeze = may_freeze
+        for number in range(40):
+            leader.driver.propose(b"%d;" % number)
+            group.run(0.01)
+        assert bool(leader.disk.snapshot.index) == may_freeze
+
+
 def test_restart_restores_state_and_sessions() -> None:
     group = Group(3, snapshot_after=300)
     leader = group.elect(1)

@@ -475,6 +475,16 @@ def test_snapshot_excludes_entries_applied_after_the_freeze() -> None:
     assert len(replicas.store()) == 1
 
 
+def test_an_open_backup_is_scanned_in_steps_before_a_snapshot() -> None:
+    replicas = Replicas(1)
+    replicas.run(("mset", *range(20_000)))
+    stores = replicas.machines[0].stores
+    assert stores.prepare_freeze()
+    backup = replicas.store().open_snapshot(b"\1" * 16384, replicas.now_ms)
+    assert len(list(iter(stores.prepare_freeze, True))) >= 3
+    assert not backup.detach_step()
+
+
 def test_snapshot_chunk_size_is_limited() -> None:
     replicas = Replicas(1)
     replicas.run(*(("set", f"k{number}", "v" * 1000) for number in range(2000)))

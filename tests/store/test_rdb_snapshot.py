@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import count
 
 import pytest
@@ -16,6 +17,7 @@ from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import rdb
 from hypercache.values.sets import Set
 from hypercache.values.tags import Tagged, pack_tags
+from tests.harness.simulated import SimulatedCluster
 from tests.store.stores import NOW, make
 
 ALL = b"\1" * SLOTS
@@ -114,3 +116,16 @@ def test_page_ends_with_its_time_slice_but_always_makes_progress(tick):
     assert snapshot.is_finished
     assert sum(counts) == 100
     assert max(counts) <= 10
+
+
+def test_second_backup_is_refused_until_the_first_is_scanned_in_the_background():
+    cluster = SimulatedCluster(1)
+    cluster.ask(1, "MSET", *range(20_000))
+    first, second = cluster.client(1), cluster.client(1)
+    assert first.ask("HYPERCACHE.SNAPSHOT", "OPEN") == b"OK"
+    assert "SAVING" in str(second.ask("HYPERCACHE.SNAPSHOT", "OPEN"))
+    cluster.ask(1, "MSET", *range(1, 2001))
+    cluster.run(0.1)
+    assert second.ask("HYPERCACHE.SNAPSHOT", "OPEN") == b"OK"
+    for client, count_ in ((first, 10_000), (second, 11_000)):
+        assert sum(page[0] for page in iter(partial(client.ask, "HYPERCACHE.SNAPSHOT", "READ"), None)) == count_

@@ -314,6 +314,7 @@ class ControlPlane:
                 tick=settings.raft.heartbeat, snapshot_after=settings.raft.snapshot_after, keep=settings.raft.keep
             ),
             failed=self._failed,
+            prepare_freeze=self.machine.stores.prepare_freeze,
         )
 
     # Public interface

@@ -156,6 +156,8 @@ def _freeze(session: Session, token: bytes, slots_of: Callable[[StoreLike], Sequ
         stores = [each for each in together if each.name not in held] if store in together else [store]
         if any(each.is_being_saved() for each in stores):
             raise CommandError("SAVING a node is writing a snapshot to its disk; try again")
+        if not snapshots_of(session).prepare(stores):
+            raise CommandError("SAVING a node is moving the rest of another backup into memory; try again")
         for each in stores:
             slots = slots_of(each)
             if each is store or slots is None or 1 in slots:
