@@ -13,6 +13,7 @@ from sortedcontainers import SortedList
 
 from hypercache.json_documents.paths import Meter
 from hypercache.resp.shares import key_slot
+from hypercache.search._split_dict import SplitDict
 from hypercache.search.documents import Content, Document, extract
 from hypercache.search.large_documents import Extraction, distinct_terms
 from hypercache.search.limits import SMALL_OPERATIONS_COUNT, STEP_COMPARISONS_COUNT, STEP_KEYS_COUNT, STEP_TERMS_COUNT
@@ -69,7 +70,7 @@ class Index:
 
     def __init__(self, schema: Schema) -> None:
         self.schema = schema
-        self.documents: dict[bytes, Document] = {}
+        self.documents: SplitDict[bytes, Document] = SplitDict()
         self.numbered: list[Document | None] = []  # by `Document.number`
         self.terms: dict[int, TermIndex] = {}  # by field position
         self.vectors: dict[int, VectorIndex] = {}  # by field position
@@ -209,14 +210,16 @@ class Index:
             yield from terms.dispose()
         for vectors in self.vectors.values():
             yield from vectors.dispose()
-        for items in (self._keys, self.numbered):
-            while items:
-                del items[-STEP_KEYS_COUNT:]
-                yield
-        while self.documents:
+        while self._keys:
+            del self._keys[-STEP_KEYS_COUNT:]
+            yield
+        while self.numbered:
             weight = 0
-            while self.documents and weight < STEP_COMPARISONS_COUNT:
-                weight += STEP_COMPARISONS_COUNT // STEP_KEYS_COUNT + self.documents.popitem()[1].weight
+            while self.numbered and weight < STEP_COMPARISONS_COUNT:
+                weight += STEP_COMPARISONS_COUNT // STEP_KEYS_COUNT
+                if (document := self.numbered.pop()) is not None:
+                    weight += document.weight
+                    del self.documents[document.key]
             yield
         yield from clear_in_steps(self._fingerprints)
         yield from clear_in_steps(self._failures)

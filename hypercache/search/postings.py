@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from pyroaring import BitMap
 from sortedcontainers import SortedList
 
+from hypercache.search._split_dict import PARTS_COUNT, SplitDict
 from hypercache.search.limits import STEP_KEYS_COUNT
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class TermIndex:
     """
 
     def __init__(self, stem: Callable[[str], str] | None = None) -> None:
-        self._numbers: dict[Any, int | tuple[int, ...] | BitMap] = {}
+        self._numbers: SplitDict[Any, int | tuple[int, ...] | BitMap] = SplitDict()
         self._terms: SortedList[Any] = SortedList()
         self._stem = stem
         self._inflections: dict[str, tuple[str, ...]] = {}  # for each stem, the words that have it and differ from it
@@ -72,9 +73,9 @@ class TermIndex:
 
     def add(self, number: int, terms: Iterable[Any]) -> None:
         """Add terms that the document does not have yet."""
-        lookup, count = self._numbers.get, 0
+        parts, count = self._numbers.parts, 0
         for term in terms:
-            numbers = lookup(term)
+            numbers = parts[hash(term) % PARTS_COUNT].get(term)
             if type(numbers) is BitMap:
                 numbers.add(number)
             elif numbers is None:
@@ -108,7 +109,7 @@ class TermIndex:
     def estimate_range(self, low: Any, high: Any) -> int:
         """Estimate the number of documents with a term from ``low`` to ``high``."""
         terms = self.count_terms(low, high)
-        return terms and terms * self._entries // len(self._numbers)
+        return terms and terms * self._entries // len(self._terms)
 
     def term_pages(self, low: Any, high: Any) -> Iterator[list[Any]]:
         """Yield the terms from ``low`` to ``high`` in pages. None means no limit. The index may change between pages."""
@@ -120,8 +121,9 @@ class TermIndex:
 
     def postings(self, terms: Iterable[Any]) -> tuple[list[int], list[BitMap]]:
         """Return the documents with any of ``terms``: single numbers, and bitmaps. The caller must not change those."""
-        singles, bitmaps = [], []
-        for numbers in map(self._numbers.get, terms):
+        singles, bitmaps, parts = [], [], self._numbers.parts
+        for term in terms:
+            numbers = parts[hash(term) % PARTS_COUNT].get(term)
             if isinstance(numbers, int):
                 singles.append(numbers)
             elif isinstance(numbers, tuple):
@@ -133,10 +135,11 @@ class TermIndex:
     def dispose(self) -> Iterator[None]:
         """Free the memory in steps."""
         while self._terms:
+            for term in self._terms[-STEP_KEYS_COUNT:]:
+                del self._numbers[term]
             del self._terms[-STEP_KEYS_COUNT:]
             yield
         yield from clear_in_steps(self._inflections)
-        yield from clear_in_steps(self._numbers)
 
     def _replace(self, term: Any, old: object, numbers: tuple[int, ...]) -> None:
         """Store the documents of a term in the smallest form."""

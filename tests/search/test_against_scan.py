@@ -286,3 +286,9 @@ def test_search_sees_one_version_at_each_step_of_an_update(starts_first: bool, m
         assert not end.value.value, count
         remaining = list(update)
     assert not remaining
+
+
+def test_no_dict_of_an_index_has_many_of_its_entries(numbered: Hashes) -> None:
+    """A dict copies all its entries when it grows."""
+    for entries in (numbered.index.documents, numbered.index.terms[0]._numbers):
+        assert 0 < max(map(len, entries.parts)) < len(entries) / 5
