@@ -23,12 +23,12 @@ class Holders(NamedTuple):
     def held_by(self, nodes: Collection[int]) -> int:
         """Return the slots that at least one of some nodes holds."""
         others = set(nodes)
-        return int.from_bytes(self.table.paint(bytes([not others.isdisjoint(each[: self.copies]) for each in self.table.orders])))
+        return self.table.slots_where([not others.isdisjoint(each[: self.copies]) for each in self.table.orders])
 
     def held_only_by(self, nodes: Collection[int]) -> int:
         """Return the slots that no other node holds."""
         only = set(nodes)
-        return int.from_bytes(self.table.paint(bytes([only.issuperset(each[: self.copies]) for each in self.table.orders])))
+        return self.table.slots_where([only.issuperset(each[: self.copies]) for each in self.table.orders])
 
 
 def async_stores(state: ControlState, databases: int = STORES_MAX_COUNT) -> list[str]:

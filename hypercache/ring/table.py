@@ -23,6 +23,7 @@ Replicas = tuple[int, ...]
 
 _RANK_BITS: Final = 32
 _BYTE_VALUES: Final = 256
+_ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
 
 
 class SlotPositions:
@@ -161,10 +162,18 @@ class SlotTable:
             return self._painted.translate(values.ljust(_BYTE_VALUES, b"\0"))
         return bytes(self._spread(values))
 
+    def slots_where(self, is_chosen: Iterable[bool]) -> int:
+        """Return the slots of some lists (`hypercache.slots.slots_in`). ``is_chosen`` has a value for each of ``orders``."""
+        values = bytes(is_chosen)
+        # The table of an unsharded store has one list, and a ring change asks it many times for each such store.
+        if 0 not in values:
+            return _ALL_SLOTS
+        return int.from_bytes(self.paint(values)) if 1 in values else 0
+
     def slots_with(self, node_id: int, count: int) -> int:
         """Return the slots that have a node among the first ``count`` of their replica list (`hypercache.slots.slots_in`)."""
         if self._painted:
-            return int.from_bytes(self.paint(bytes([node_id in order[:count] for order in self.orders])))
+            return self.slots_where([node_id in order[:count] for order in self.orders])
         # A failover asks for every node, so a pass over all lists for each would be quadratic.
         by_node = self._by_node.get(count)
         if by_node is None:

@@ -181,12 +181,12 @@ class View:
         """Return the slots of which this node becomes the primary under the running plan (`slots_in`)."""
         if self.pending is None:
             return 0
-        owned = self.pending.paint(bytes([self._first(order[:count]) == self.own_id for order in self.pending.orders]))
-        return int.from_bytes(owned) & ~int.from_bytes(self.owned_by(count))
+        owned = self.pending.slots_where([self._first(order[:count]) == self.own_id for order in self.pending.orders])
+        return owned and owned & ~self.served_by((self.own_id,), count)
 
     def served_by(self, nodes: Container[int], count: int = 0) -> int:
         """Return the slots whose primary is one of ``nodes`` (`slots_in`). ``count`` 0 means whole lists."""
-        return int.from_bytes(self.table.paint(bytes([node in nodes for node in self.acting(count or self.table.length)])))
+        return self.table.slots_where([node in nodes for node in self.acting(count or self.table.length)])
 
     def by_primary(self, slots: int) -> dict[int, int]:
         """Split a slot mask by primary (`slots_in`)."""
@@ -202,7 +202,7 @@ class View:
         """Split a slot mask by a node for each list in `SlotTable.orders`."""
         table = self.table
         if len(nodes) <= _FEW_LISTS:
-            found = {node: slots & int.from_bytes(table.paint(bytes([each == node for each in nodes]))) for node in set(nodes)}
+            found = {node: slots & table.slots_where([each == node for each in nodes]) for node in set(nodes)}
             return {node: some for node, some in found.items() if some}
         # Many nodes, with few slots each.
         lists: dict[int, list[int]] = {}
@@ -258,9 +258,7 @@ class View:
 
     def unserved(self, count: int) -> list[int]:
         """Return the slots that have no primary at this replica count."""
-        acting = self.acting(count)
-        flags = self.table.paint(bytes([node == NO_NODE for node in acting])) if NO_NODE in acting else b""
-        return list(slots_in(int.from_bytes(flags)))
+        return list(slots_in(self.served_by((NO_NODE,), count))) if NO_NODE in self.acting(count) else []
 
     def _first(self, order: Replicas) -> int:
         for node in order:
@@ -332,8 +330,8 @@ def changed_slots(before: View, after: View) -> int:
 
 def _differing(before: SlotTable, old: Sequence[Any], after: SlotTable, new: Sequence[Any]) -> int:
     """Return the slots whose values differ between two tables. ``old`` and ``new`` have one value per list."""
-    if before is after:
-        return int.from_bytes(before.paint(bytes(map(ne, old, new))))
+    if before is after or len(old) == len(new) == 1:
+        return before.slots_where(map(ne, old, new))
     numbers = {value: number for number, value in enumerate(dict.fromkeys((*old, *new)))}
     found = 0
     for shift in range(0, len(numbers).bit_length(), 8):

@@ -214,3 +214,10 @@ def test_the_slots_of_a_node_are_those_whose_lists_have_it(count: int) -> None:
     for node_id, replicas in product((members[0].node_id, members[-1].node_id, 1), (1, 3)):
         expected = flags_of(slot for slot, order in enumerate(table.lists) if node_id in order[:replicas])
         assert table.slots_with(node_id, replicas) == expected
+
+
+def test_slots_of_all_lists_or_of_none_are_found_without_a_pass_over_the_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = SlotTable.of([RingMember(1, 8), RingMember(2, 8)], 2)
+    assert table.slots_where([True, False]).bit_count() == table.sizes[0]
+    monkeypatch.delattr(SlotTable, "paint")
+    assert [table.slots_where([each, each]).bit_count() for each in (False, True)] == [0, SLOTS]

@@ -27,16 +27,14 @@ class Placement:
     @cached_property
     def owned(self) -> int:
         """The slots whose primary is this node."""
-        return int.from_bytes(self.view.owned_by(self.count))
+        return self.served_by(self.view.own_id)
 
     @cached_property
     def comparable(self) -> int:
         """The slots of other primaries that this node holds, unless catch-up, which uses whole lists, would ask another node."""
         view = self.view
-        agrees = bytes(
-            [own == whole != 0 for own, whole in zip(view.acting(self.count), view.acting(view.table.length), strict=True)]
-        )
-        return self.held & ~self.owned & int.from_bytes(view.table.paint(agrees))
+        agrees = [own == whole != 0 for own, whole in zip(view.acting(self.count), view.acting(view.table.length), strict=True)]
+        return self.held & ~self.owned & view.table.slots_where(agrees)
 
     @property
     def has_replicas(self) -> bool:

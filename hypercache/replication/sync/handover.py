@@ -179,8 +179,8 @@ class Handover:
         """Find the slots that this node has gained, and their old primaries."""
         failed = self._failover.pending_views() if new is self._ring.committed else {}
         own, up = new.own_id, (new.live | new.syncing) - self._failover.pending | failed.keys()
-        owned, before = int.from_bytes(new.owned), self._by_source
-        gained = owned & ~int.from_bytes(old.owned)
+        owned, before = new.served_by((own,)), self._by_source
+        gained = owned and owned & ~old.served_by((own,))
         self._reclaimed &= ~gained
         added = old.by_primary(gained) if gained else {}
         if gained or own not in new.live:
