@@ -5,7 +5,12 @@ A version is identified by its stamp (`hypercache.changes.stamps`). A delta cons
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from hypercache.changes._limits import ACKNOWLEDGED_KEY_MAX_BYTES, ACKNOWLEDGED_MAX_COUNT
+
+if TYPE_CHECKING:
+    from hypercache.store._relocation import Swap
 
 
 class AcknowledgedStamps:
@@ -42,6 +47,17 @@ class AcknowledgedStamps:
     def forget(self, store: str, key: bytes) -> None:
         """Mark the peer's state of the key as unknown."""
         self.stamps.pop((store, key), None)
+
+    def follow_swap(self, swap: Swap) -> None:
+        """Call this before a swap, which the peer repeats. The peer must have the current version of all but the outdated keys."""
+        stores = {store.name: (store, outdated) for store, outdated in zip(swap.stores, swap.outdated, strict=True)}
+        moved = [each for each in self.stamps if each[0] in stores]
+        for each in moved:
+            del self.stamps[each]
+        for name, key in moved:
+            store, outdated = stores[name]
+            if key not in outdated and (stamp := store.table.stamp_of(key)):
+                self.record_sent(swap.other(store).name, key, swap.restamped(stamp), is_full_value=True)
 
     def was_resent(self, store: str, key: bytes, stamp: int) -> bool:
         """Return True if the peer was sent the full value since the change at ``stamp``, which it rejected."""

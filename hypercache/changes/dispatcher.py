@@ -10,14 +10,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.journal import drain_journal
+from hypercache.changes.outbox import Change
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.changes.outbox import Change
     from hypercache.store import Keyspace, Store
+    from hypercache.store._relocation import Move, Swap
 
 
 class Sink:
@@ -32,6 +33,11 @@ class Sink:
     """
 
     is_direct = False
+
+    @property
+    def needs_swapped_keys(self) -> bool:
+        """Whether a swap must be reported as a change of every key, after `flushed`."""
+        return True
 
     def wants_changes(self, store: Store) -> bool:
         """Return True if this sink needs the store's changed keys."""
@@ -65,6 +71,13 @@ class Sink:
     def flushed(self, store: Store, floor: int) -> None:
         """Handle a local or remote flush: records at or below the stamp ``floor`` no longer exist."""
 
+    def value_moving(self, move: Move) -> None:
+        """Handle the move of a large value, while the command runs. Both keys are reported as changed afterwards."""
+
+    def swapping(self, swap: Swap) -> bool:
+        """Called before two stores are swapped. Return True if the sink needs no report of their new content."""
+        return False
+
     def dropped(self, store: Store) -> None:
         """Handle the removal of a slot that this node no longer holds. Its keys are not reported."""
 
@@ -85,6 +98,7 @@ class Changes:
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
+        relocates: whether moves and swaps are reported as such (`hypercache.store._relocation`).
         on_changes: called with each store whose changes `drain` reports.
     """
 
@@ -99,7 +113,7 @@ class Changes:
         self._closed = False
         # True if the sinks received changes since their last `Sink.on_iteration_end` call.
         self._reported = False
-        self.active = False
+        self.active = self.relocates = False
         # Set while a command's changes are dispatched: the link to the node that invalidates these keys for its own clients.
         self.invalidated_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
         self._awaited: Callable[[], object] = _never
@@ -148,7 +162,7 @@ class Changes:
 
     def _start_journals(self) -> None:
         self._keyspace.start_journals(
-            self._before_flush, received=bool(self._received_sinks), invalidated=bool(self._invalidation_sinks)
+            self._before_flush, received=bool(self._received_sinks), invalidated=bool(self._invalidation_sinks), relocations=self
         )
 
     def is_sole_reader(self, sink: Sink, store: Store) -> bool:
@@ -259,6 +273,38 @@ class Changes:
         count = store.correct(limit, anew=anew)
         self.schedule_dispatch()
         return count
+
+    def follow_features(self, unsupported: Collection[str]) -> None:
+        """Take the features that the cluster cannot use."""
+        self.relocates = "RELOCATIONS" not in unsupported
+
+    def value_moving(self, move: Move) -> None:
+        """Report a move to the sinks."""
+        for sink in self._sinks_of(move):
+            sink.value_moving(move)
+        self.schedule_dispatch()
+
+    def swap(self, swap: Swap) -> None:
+        """Swap two stores and notify the sinks."""
+        self.drain()
+        sinks = [] if self._closed else [each for each in self._sinks if not each.swapping(swap)]
+        subscribed = [each for each in self._sinks_of(swap) if each in sinks]
+        swap.run_silently()
+        for store in swap.stores:
+            self._floors[store.name] = store.floor
+            for sink in sinks:
+                sink.flushed(store, store.floor)
+            readers = [each for each in subscribed if each.needs_swapped_keys and each.wants_changes(store)]
+            keys = dict.fromkeys(store.keys(), Change(0, store.next_stamp(), store.floor)) if readers else {}
+            for sink in readers:
+                if swap.is_local:
+                    sink.changed(store, keys, {})
+                else:
+                    sink.received(store, keys)
+        self.schedule_dispatch()
+
+    def _sinks_of(self, change: Move | Swap) -> list[Sink]:
+        return [] if self._closed else self._sinks if change.is_local else self._received_sinks
 
     def drop_slot(self, store: Store, slot: int) -> None:
         """Run `Store.drop_slot` and notify the sinks."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.changes._forecast import Forecast, move_in, swap_in
+from hypercache.changes._relocation_codec import MOVE, SWAP
 from hypercache.changes.apply import DONE, FULL, NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.record_codec import SETS, value_in
 from hypercache.errors import MalformedMessageError
@@ -51,31 +53,56 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
     try:
         if not _reserve(keyspace, by_store):
             return FULL
+        # After the eviction, which may have removed a base.
+        forecast, stores = Forecast(), {part.message.store: store for store, some in by_store.items() for part in some}
+        fits = all(_is_applicable(applier, stores[part.message.store], part, forecast) for part in _in_order(parts))
     except MalformedMessageError:
         return REFUSED
-    # After the eviction, which may have removed a base.
-    fits = all(_is_applicable(applier, store, part) for store, some in by_store.items() for part in some)
     return DONE if fits else RETRY_LATER
 
 
 def apply_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> ReplicateResponse:
     """Apply the parts that `check_unit` has accepted. Any result but DONE means that only some were applied."""
-    # Floors and deltas first: a delta is the only change that can still fail, if its commands do not run on this node.
-    for message, extension in sorted(parts, key=lambda part: part.message.operation != _APPLY):
-        response = applier.apply(message, extension, now_ms, member=True, reserved=True)
-        if response is not DONE:
+    for part in _in_order(parts):
+        if part.message.operation in (MOVE, SWAP):
+            _relocate(applier.keyspace, part)
+        elif (response := applier.apply(*part, now_ms, member=True, reserved=True)) is not DONE:
             return response
     return DONE
 
 
-def _is_applicable(applier: Applier, store: Any, part: Part) -> bool:
+def _in_order(parts: Sequence[Part]) -> list[Part]:
+    """Put relocations, floors and deltas first, as they were sent. Only a delta can still fail, if its commands do not run here."""
+    return sorted(parts, key=lambda part: part.message.operation not in (_APPLY, MOVE, SWAP))
+
+
+def _relocate(keyspace: Any, part: Part) -> None:
+    if part.message.operation == MOVE:
+        move = move_in(keyspace, part)
+        assert move is not None, "it was checked"
+        move.run()
+        return
+    found = swap_in(keyspace, part)
+    assert found is not None, "it was checked"
+    swap, sides = found
+    for store, side in zip(swap.stores, sides, strict=True):
+        store.apply_flush(side.floor)
+    swap.run()
+
+
+def _is_applicable(applier: Applier, store: Any, part: Part, forecast: Forecast) -> bool:
     """Return False if a change lacks its base, or if the sender has another definition of the store."""
     message, extension = part
     operation, more = message.operation, extension.more
+    keyspace: Any = applier.keyspace
+    if operation == MOVE:
+        return (move := move_in(keyspace, part)) is not None and forecast.move(move)
+    if operation == SWAP:
+        return (found := swap_in(keyspace, part)) is not None and forecast.swap(*found)
     if operation == _EXPIRE or (operation == _APPLY and more is not None and more.follows):
         if store.conflict_resolver is not None or more is None or (operation == _APPLY and applier.replay is None):
             return False
-        return bool(store.table.stamp_of(message.key) == more.follows or not store.is_later(message.key, extension.stamp))
+        return forecast.change(store, message.key, more.follows, extension.stamp)
     if store.conflict_resolver is not None:
         return operation != _RECORDS
     return more is None or more.version_vector is None
@@ -87,7 +114,7 @@ def _reserve(keyspace: Any, by_store: dict[Any, list[Part]]) -> bool:
     # A record needs less memory than twice its encoded size.
     if all(keyspace.fits_without_eviction(store, 2 * size) for store in by_store):
         return True
-    growth = {store: sum(_growth(store, part) for part in some) for store, some in by_store.items()}
+    growth = {store: sum(_growth(keyspace, store, part) for part in some) for store, some in by_store.items()}
     total = sum(growth.values())
     if all(store.write_refusal for store in by_store):
         # A client's write needs no room for its value either, so the source can exceed its limit by one value.
@@ -96,8 +123,12 @@ def _reserve(keyspace: Any, by_store: dict[Any, list[Part]]) -> bool:
     return all(keyspace.reserve_for_replica(store, size, total) for store, size in growth.items() if size > 0)
 
 
-def _growth(store: Any, part: Part) -> int:
+def _growth(keyspace: Any, store: Any, part: Part) -> int:
     """Return by about how many bytes a part makes its store grow."""
+    if part.message.operation == MOVE:
+        # The deletion of the source is another part.
+        move = move_in(keyspace, part)
+        return 0 if move is None else move.source.table.size_of(move.key) - move.target.table.size_of(move.new_key)
     if part.message.operation == _APPLY:
         return len(part.message.value) if part.message.key else -int(store.used_bytes()) * (part.extension.stamp > store.floor)
     growth, record_bytes = 0, _RECORD_MIN_BYTES if store.write_refusal else _RECORD_BYTES

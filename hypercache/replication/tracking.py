@@ -27,6 +27,8 @@ class TrackingSink(Sink):
     Clients in broadcast mode, including those on other nodes, are notified by the key's primary.
     """
 
+    needs_swapped_keys = False
+
     def __init__(self, trackers: Trackers, changes: Changes) -> None:
         self._trackers = trackers
         self._changes = changes

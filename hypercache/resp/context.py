@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from hypercache.resp.topology import Topology
 
 _PYTHON_FEATURES: Final = frozenset(
-    ("BACKUPS", "EXTERNAL_REPLICAS", "IMPORT_GUARDS", "METADATA", "REMOTES", "SPLICES", "STREAM_NUMBERS")
+    ("BACKUPS", "EXTERNAL_REPLICAS", "IMPORT_GUARDS", "METADATA", "RELOCATIONS", "REMOTES", "SPLICES", "STREAM_NUMBERS")
 )
 """The features that no compiled command needs."""
 

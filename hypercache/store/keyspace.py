@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
 
+    from hypercache.store._relocation import Listener
     from hypercache.store.table import Table
 
 DEFAULT_STORE: Final = "default"
@@ -94,6 +95,7 @@ class Keyspace:
         self._tombstones_max = tombstones_max
         self._tombstone_ttl_ms = tombstone_ttl_ms
         self._before_flush: Callable[[Store], None] | None = None
+        self._relocations: Listener | None = None
         self._journals_received = self._journals_invalidated = False
         self._owned_of: Callable[[Store], bytes | bytearray | None] | None = None
         self._alone = self._importing = False
@@ -301,9 +303,16 @@ class Keyspace:
         for store in self.undefined.values():
             self._undefined_floor = max(self._undefined_floor, stamp or store.next_stamp())
 
-    def start_journals(self, before_flush: Callable[[Store], None], *, received: bool = False, invalidated: bool = False) -> None:
+    def start_journals(
+        self,
+        before_flush: Callable[[Store], None],
+        *,
+        received: bool = False,
+        invalidated: bool = False,
+        relocations: Listener | None = None,
+    ) -> None:
         """Make all current and future stores journal changes (optionally received and invalidated keys) and announce flushes."""
-        self._before_flush = before_flush
+        self._before_flush, self._relocations = before_flush, relocations
         self._journals_received = received
         self._journals_invalidated = invalidated
         for store in self.kept():
@@ -318,12 +327,12 @@ class Keyspace:
         self._journals_received = self._journals_invalidated = False
         for store in [*self.kept(), *self.logged.values()]:
             store.dirty = store.received = store.invalidated = None
-            store.before_flush = None
+            store.before_flush = store.relocations = None
 
     def _start_journal(self, store: Store) -> None:
         if self._before_flush is not None and store.dirty is None:
             store.dirty = {}
-            store.before_flush = self._before_flush
+            store.before_flush, store.relocations = self._before_flush, self._relocations
         if self._journals_received and store.received is None:
             store.received = {}
         if not self._journals_invalidated or store.invalidated is None:

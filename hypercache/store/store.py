@@ -2,8 +2,8 @@
 
 `Store` holds all state and implements reads and writes; its records are in `hypercache.store.table`. The remaining operations are
 functions that take a store, one module per subject: `replica` (changes from other nodes), `versioned` (version vectors),
-`maintenance` (expiry and eviction), `slot_ops`, `clock_correction`, `field_expiry` and `tagging`. Only this package uses a
-store's private attributes.
+`maintenance` (expiry and eviction), `slot_ops`, `clock_correction`, `field_expiry`, `tagging` and `_relocation`. Only this
+package uses a store's private attributes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,17 @@ from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, EVICTION_SAMPLES_COUNT, TOMBSTONE_TTL_SECONDS, TOMBSTONES_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store import clock_correction, field_expiry, maintenance, rdb_snapshot, replica, slot_ops, tagging, versioned
+from hypercache.store import (
+    _relocation,
+    clock_correction,
+    field_expiry,
+    maintenance,
+    rdb_snapshot,
+    replica,
+    slot_ops,
+    tagging,
+    versioned,
+)
 from hypercache.store._limits import WATCH_HANDOVER_SECONDS
 from hypercache.store._open_snapshots import OpenSnapshots
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
@@ -142,6 +152,7 @@ class Store:
         operation_log: recent commands that changed large values.
         floor: the stamp of the last flush. Records at or below it do not exist. 0 for none.
         before_flush: optional callback, called with the store before a local flush.
+        relocations: if set, it is told of moves and swaps.
         log: if set, commands are submitted to it instead of running immediately.
         owned: 1 for each slot whose primary is this node; None for all slots. Only keys of these slots are evicted.
         alone: no other node holds this data, so no tombstones are kept.
@@ -221,6 +232,7 @@ class Store:
         "local_flushes",
         "name",
         "operation_log",
+        "relocations",
         "replicas",
         "shows_expired",
         "table",
@@ -294,6 +306,7 @@ class Store:
         self.maxmemory = maxmemory
         self.ttl_ms = ttl_ms
         self.before_flush: Callable[[Store], None] | None = None
+        self.relocations: _relocation.Listener | None = None
         self.instance = b""
         self.level = ASYNC
         self.expired_fields = 0
@@ -878,37 +891,6 @@ class Store:
         if self.awaited is not None:
             self.awaited.recheck(self)
 
-    def exchange(self, other: Store) -> None:
-        """Swap the content of two stores. Each keeps its name and limits. No other node may hold their data.
-
-        This takes constant time unless journaling is on, in which case every record is restamped and journaled.
-        """
-        both = (self, other)
-        for store in both:
-            if store.before_flush is not None:
-                store.before_flush(store)
-        for snapshot in (*self.open_snapshots(), *other.open_snapshots()):
-            snapshot.detach()
-        self._snapshots.include(other._snapshots)
-        other._snapshots.include(self._snapshots)
-        self.table.exchange(other.table)
-        self._due, other._due = other._due, self._due
-        self._digests, other._digests = other._digests, self._digests
-        for store in both:
-            store.exchanges += 1
-            store.leases.clear()
-            if store._missing is not None:
-                store._missing.discard_if(store.contains)
-            store._joint_digests.clear()
-            if store.operation_log:
-                store.operation_log.clear()
-            store.invalidated = None
-            if store.dirty is not None:
-                store.floor = store.next_stamp()
-                for key in list(store.keys()):
-                    store.table.retime(key, store.table.deadline(key) or 0, store.next_stamp())
-                    store.dirty[key] = 0
-
     # Snapshots
 
     def blank(self, now_ms: int = 0) -> Store:
@@ -1008,6 +990,12 @@ class Store:
     slot_keys = slot_ops.slot_keys
 
     correct = clock_correction.correct
+
+    note_move = _relocation.note_move
+    exchange = _relocation.exchange
+    received_move = _relocation.received_move
+    received_swap = _relocation.received_swap
+    outlive = _relocation.outlive
 
     tags = tagging.tags
     set_tags = tagging.set_tags

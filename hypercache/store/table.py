@@ -531,6 +531,18 @@ class Table:
         self.observe(other.stamp)
         other.observe(self.stamp)
 
+    def sum_clocks(self, above: int, until_ms: int) -> int:
+        """Return the sum modulo 2^64 of the records' clocks above a limit, without the records that expire by ``until_ms``."""
+        clocks = (stamp >> ORIGIN_BITS for _, _, deadline, stamp in self._rows() if not 0 < deadline <= until_ms)
+        return sum(clock for clock in clocks if clock > above) & ORIGIN_MASK
+
+    def restamp(self, clock: int) -> None:
+        """Set the clock of every record's stamp. Open snapshots stay valid."""
+        self._note_all_changed()
+        self.observe(clock << ORIGIN_BITS)
+        for key, _, deadline, stamp in list(self._rows()):
+            self.retime(key, deadline, clock << ORIGIN_BITS | stamp & ORIGIN_MASK)
+
     def drop(self, slot: int) -> None:
         """Remove the records of a slot."""
         for key in self.keys(slot):

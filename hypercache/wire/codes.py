@@ -49,6 +49,8 @@ class Operation(IntEnum):
     SET_TYPED = 7
     SET_KEPT = 8
     UNIT = 9
+    MOVE = 10
+    SWAP = 11
     PART = 0x80
     """A flag for the other operations: the change takes effect with the next UNIT."""
 

@@ -720,6 +720,16 @@ cdef class Table:
         if other.reader != NULL:
             (<Snapshot>other.reader).table = other
 
+    def sum_clocks(self, uint64_t above, int64_t until_ms):
+        """Return the sum modulo 2^64 of the records' clocks above a limit, without the records that expire by ``until_ms``."""
+        restore_all(self)
+        return sum_clocks(&self.root, 0, above, until_ms)
+
+    def restamp(self, uint64_t clock):
+        """Set the clock of every record's stamp. Open snapshots stay valid."""
+        note_all_changed(self)
+        restamp_all(self, clock)
+
     def drop(self, uint32_t slot):
         """Remove the records of a slot; `release` frees them."""
         cdef Path path

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.io_worker import JournalThread, KernelJournal
     from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
+    from hypercache.store._relocation import Move, Swap
     from hypercache.store.replica import Record
 
 _log = Logger()
@@ -41,7 +42,7 @@ NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is 
 class _Pending:
     """The unwritten changes of one store."""
 
-    __slots__ = ("corrected", "dropped", "flushed", "keys", "store")
+    __slots__ = ("corrected", "dropped", "flushed", "keys", "placed", "store")
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -50,6 +51,7 @@ class _Pending:
         self.dropped = False  # whether a slot was dropped, so that a missing key may be alive on other nodes
         # After a clock correction, the stamp above which earlier records are invalid; 0 for none.
         self.corrected = 0
+        self.placed: dict[bytes, int] = {}  # the keys that `StoreLog._head` has a move to, with its stamp
 
 
 class StoreLog(Sink):
@@ -82,6 +84,7 @@ class StoreLog(Sink):
         self._now_hlc = now_hlc
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
+        self._head = Batch()  # the start of the next batch: relocations, and the changes that they build on
         self._copies = b""  # the histories that follow the pending changes; empty if the log has them
         self._waiting: list[Callable[[str | None], None]] = []
         # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
@@ -131,6 +134,34 @@ class StoreLog(Sink):
     def correcting(self, store: Store, limit: int) -> None:
         """Queue a clock correction, so that records with future stamps do not win over those written from now on."""
         self._pending_of(store).corrected = limit
+
+    def value_moving(self, move: Move) -> None:
+        """Begin the next batch with a move, unless the log needs the whole value anyway."""
+        source, target, key = self._pending_of(move.source), self._pending_of(move.target), move.key
+        store, name = move.source, move.source.name
+        is_unwritten = move.is_journaled or key in source.keys.keys_of(None)
+        base = self._acknowledged.of(name, key) if is_unwritten else move.follows
+        deltas = [] if base == move.follows else store.operation_log.deltas(key, base, move.follows, merged=True)
+        if deltas is None or source.corrected or target.corrected:
+            return
+        self._add_incarnations(self._head, (store, move.target))
+        for each in deltas:
+            self._head.put_delta(name.encode(), key, 0, each)
+        self._head.move(move)
+        self._acknowledged.forget(name, key)
+        self._acknowledged.record_sent(move.target.name, move.new_key, move.stamp, is_full_value=True)
+        target.placed[move.new_key] = move.stamp
+
+    def swapping(self, swap: Swap) -> bool:
+        """Begin the next batch with the waiting changes of two stores, and their swap."""
+        generation = [self._pending_of(store) for store in swap.stores]
+        self._add_incarnations(self._head, swap.stores)
+        _add_changes(self._head, generation, {}, self._acknowledged)
+        self._head.swap(swap)
+        self._acknowledged.follow_swap(swap)
+        for store in swap.stores:
+            self._pending[store.name] = _Pending(store)
+        return True
 
     def read_journals(self, store: Store) -> bool:
         """Write the journaled keys at once if nothing else is due and the compiled core can encode them."""
@@ -238,17 +269,23 @@ class StoreLog(Sink):
         """Return the batch for a set of changes, or None if there is nothing to write."""
         stores = {store.name: store for store in self._stores()} if levels else {}
         batch = Batch()
-        for name in generation.keys() | levels.keys() if levels else generation:
-            store = generation[name].store if name in generation else stores.get(name)
-            # After a restart, replaying the cluster state recreates earlier incarnations: ignore those.
-            if store is not None and store.created > self._latest.get(name, 0):
-                self._latest[name] = store.created
-                batch.begun(name.encode(), store.created, store.stamp)
+        if not self._changes.script_suspended():
+            batch, self._head = self._head, batch
+        names = generation.keys() | levels.keys() if levels else generation
+        self._add_incarnations(batch, (generation[name].store if name in generation else stores.get(name) for name in names))
         epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores} if levels else {}
         _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged)
         if copies:
             batch.copies(copies)
         return batch.take() if batch.count else None
+
+    def _add_incarnations(self, batch: Batch, stores: Iterable[Store | None]) -> None:
+        """Mark the creation of the stores that are new to the log."""
+        for store in stores:
+            # After a restart, replaying the cluster state recreates earlier incarnations: ignore those.
+            if store is not None and store.created > self._latest.get(store.name, 0):
+                self._latest[store.name] = store.created
+                batch.begun(store.name.encode(), store.created, store.stamp)
 
     def _begin_batch(self) -> bool:
         """Encode the changes that can be written now. Returns False if there are none, and no caller waits."""
@@ -487,6 +524,8 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
     record = store.record(key)
     if record is not None:
         stamp = record.stamp
+        if pending.placed.get(key) == stamp:
+            return
         # A merged delta applies only to its base, so every logged version that a chain passes through must be recorded.
         large = record.size >= DELTA_VALUE_MIN_BYTES or store.operation_log.leads_to(key, stamp)
         # A flush may have removed the base of a deadline change, but not its result.

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from hypercache.changes._relocation_codec import move_message, swap_message
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import halves, ttl_of
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.persistence.disk import Disk
     from hypercache.store import Store
+    from hypercache.store._relocation import Move, Swap
     from hypercache.store.operation_log import Delta, LoggedOperation
     from hypercache.store.table import Frozen, Row
     from hypercache.values._pieces import Piece
@@ -184,6 +186,17 @@ class Batch:
     def add_delta(self, store: bytes, key: bytes, deadline: int, change: LoggedOperation) -> None:
         """Like `put_delta`, for one decoded command."""
         self.put_delta(store, key, deadline, (change.follows, change.stamp, bulks(change.command)))
+
+    def move(self, move: Move) -> None:
+        """Add the move of a value. The log must have its source at `Move.follows`."""
+        self._add_extended(move_message(move), move.stamp, More(follows=move.follows))
+
+    def swap(self, swap: Swap) -> None:
+        """Add the swap of two stores. The log must have their current records."""
+        for store, keys in zip(swap.stores, swap.outdated, strict=True):
+            for key in keys:
+                self.delete(store.name.encode(), key, swap.floor)
+        self._add_extended(swap_message(swap), swap.floor, None)
 
     def begun(self, store: bytes, created: int, stamp: int) -> None:
         """Add a marker that the store was created at log index ``created``. It voids the records of earlier incarnations."""

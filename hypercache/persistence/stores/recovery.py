@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from hypercache.changes._relocation_codec import MOVE, SWAP, other_store_in
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of
@@ -32,6 +33,7 @@ from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_n
 from hypercache.persistence.stores.synced_epochs import RecoveredEpochs
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
 from hypercache.slots import slot_of
+from hypercache.store._relocation import Move, Swap
 from hypercache.wire import Operation
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
 
@@ -456,6 +458,8 @@ class StoreRecovery:
                 self._remove_orphan(store, message, stamp)
         elif operation == _APPLY:
             self._apply_command(offset, store, message, stamp)
+        elif operation == SWAP or (operation == MOVE and more is not None):
+            self._relocate(store, message, stamp, 0 if more is None else more.follows)
         elif operation == _EXPIRE and more is not None and more.follows:
             # One record may stand for several deadline changes, and a snapshot may have the version between two of them.
             follows = max(more.follows, store.table.stamp_of(key))
@@ -471,6 +475,25 @@ class StoreRecovery:
             raise BadRecord(offset, f"operation {operation} is not valid in a store's log", checksum_ok=True)
         if more is not None and more.version_vector is not None:
             store.restore_vector(key, stamp, more.version_vector)
+
+    def _relocate(self, store: Any, message: ReplicateData, stamp: int, follows: int) -> None:
+        """Repeat a move or a swap, unless the snapshot has its result."""
+        name, key = other_store_in(message)
+        other: Any = self._by_name.get(name) or self._find(name)
+        if message.operation == MOVE:
+            if not store.is_later(message.key, stamp):
+                return
+            if other is not None and follows and other.table.stamp_of(key) == follows:
+                Move(other, key, follows, store, message.key, stamp, deadline_of(message.ttl, stamp)).run()
+            else:
+                self._remove_orphan(store, message, stamp)
+        elif other is None:
+            self.dropped += 1
+            store.apply_flush(stamp)
+        elif max(store.floor, other.floor) < stamp:
+            swap = Swap((store, other), stamp)
+            swap.run_silently()
+            self.stamp = max(self.stamp, swap.restamped(stamp))
 
     def _remove_orphan(self, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:
         """Remove the outdated version of a key whose change lacks its base.

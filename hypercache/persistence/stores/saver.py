@@ -57,6 +57,7 @@ class Saver(Sink):
     """Writes snapshots, one at a time, and removes the log segments that they replace."""
 
     is_direct = True
+    needs_swapped_keys = False
 
     def __init__(
         self,

@@ -132,6 +132,11 @@ class StoreFilters(Filters, Sink):
 
     # Sink
 
+    @property
+    def needs_swapped_keys(self) -> bool:
+        """Whether keys are being added."""
+        return self._active
+
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Add locally changed keys."""
         if self._active:

@@ -57,6 +57,8 @@ class Invalidator(Sink):
     `NEAR_PENDING_MAX_COUNT` unsent invalidations, the whole store is.
     """
 
+    needs_swapped_keys = False
+
     def __init__(
         self, changes: Changes, *, clock: IReactorTime, view_of: Callable[[int], int], tracked_max: int = NEAR_TRACKED_MAX_COUNT
     ) -> None:

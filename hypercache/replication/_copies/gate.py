@@ -9,7 +9,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.replication._copies.rule import Role, Verdict, judge
-from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, versions_by_store
+from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, swap_floors_in, versions_by_store
 from hypercache.slots import flags_of, hash_tag_of, slot_of
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ class CopyGate:
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """Return False if a unit must be refused."""
         self._screen(link.node_id)
-        return self._accepts_stream(link, ((message, extension.stamp) for message, extension in parts))
+        return self._accepts_stream(link, [(message, extension.stamp) for message, extension in parts])
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
         """Return False if a change outside a unit must be refused."""
@@ -165,15 +165,38 @@ class CopyGate:
         report = self._judged(link.node_id)
         return report is None or self._accepts(link.node_id, report, name, versions, is_own_write=False)
 
-    def _accepts_stream(self, link: PeerLink, changes: Iterable[tuple[ReplicateData, int]]) -> bool:
+    def _accepts_stream(self, link: PeerLink, changes: list[tuple[ReplicateData, int]]) -> bool:
         if self.is_unannounced(link):
             return False
         node_id, report = link.node_id, self._judged(link.node_id)
-        if report is None:
-            return True
+        floors = [self._accepts_swap(node_id, report, name, floor) for name, floor in swap_floors_in(changes).items()]
+        if report is None or not all(floors):
+            return all(floors)
         by_store = versions_by_store(changes).items()
         accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
         return all(accepted)
+
+    def _accepts_swap(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
+        """Return False if the floor of a swap must be refused. Unlike a flush, a swap can be stale, and then deletes nothing."""
+        store = self._keyspace.by_name(name, create=True)
+        if store is None or floor <= store.floor or merges_all_writes(store) or not self._ring.committed.of(name).unsharded:
+            return True
+        verdict = Verdict.ACCEPT if report is None else self._verdict(node_id, report, name, 0, is_own_write=True)
+        # Only the node that serves a store swaps it, so any other node can only pass on a swap that the failover has lost.
+        is_stale = verdict is Verdict.DISCARD or (verdict is Verdict.ACCEPT and self._serves(name, b""))
+        if verdict is Verdict.ACCEPT and not is_stale:
+            return True
+        if verdict is Verdict.REFUSE or self._is_skewed(floor):
+            return False
+        if is_stale:
+            store.outlive(floor)
+            self.discarded += 1
+            self._warn_once(node_id, name, _DISCARDED)
+        # The other replicas refuse the floor until they get it from this node.
+        store.apply_flush(floor)
+        for member in self._replicator.peers:
+            self._replicator.send_floors(member)
+        return True
 
     def _accepts(
         self, node_id: int, report: Report, name: str, versions: Iterable[tuple[bytes, int]], *, is_own_write: bool

@@ -24,3 +24,8 @@ UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 
 # How long a non-member's changes to other nodes' slots wait for ReportAnySlot. It outlasts an election.
 NON_MEMBER_WAIT_SECONDS: Final = 5.0
+
+# Moves and swaps that wait for one member. Further ones are sent as the changed keys.
+UNIT_RELOCATIONS_MAX_COUNT: Final = 1024
+# After a swap of more keys, a member that is not in sync gets them from anti-entropy, in slices.
+SWAP_HINTS_MAX_COUNT: Final = 4096

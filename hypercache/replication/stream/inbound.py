@@ -6,6 +6,7 @@ import sys
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from hypercache.changes._relocation_codec import SWAP
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.replication.stream._limits import UNIT_BACKLOG_MAX_BYTES
@@ -144,6 +145,9 @@ class InboundStream:
                 self.boot, self._settled = boot, 0
         self._first = self._first or first
         for message, _ in parts:
+            if message.operation == SWAP:
+                # The backlog would need all keys of both stores.
+                self._since = head.position
             is_batch = message.operation == _RECORDS
             data = message.value if is_batch else message.key
             self._entries.append((head.position, message.store, data, is_batch))

@@ -13,6 +13,7 @@ from hypercache.changes.record_batches import encode_records_batch
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.changes.units import PART, UnitHead, commit_request
 from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES
+from hypercache.replication.stream._relocations import Relocations
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -39,6 +40,7 @@ class OutgoingUnit(msgspec.Struct):
     size: int = 0
     singles: list[tuple[str, bytes, EncodedRequest, int]] = []  # the keys that have a part of their own, with their values' sizes
     fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
+    relocations: Relocations = msgspec.field(default_factory=Relocations)
 
     @property
     def _next_number(self) -> int:
@@ -53,6 +55,8 @@ class OutgoingUnit(msgspec.Struct):
 
         ``settled`` is as in `UnitHead`. ``frame_bytes`` is the largest payload that the link does not fragment.
         """
+        for step in self.relocations.steps:
+            self._add(writer.framer.part(*step, self._next_number))
         for name in self.floors:
             self._add(writer.framer.floor(stores[name], self._next_number, PART))
         batches: list[tuple[str, bytes]] = []
@@ -73,6 +77,8 @@ class OutgoingUnit(msgspec.Struct):
     def _encode_keys(self, writer: RequestWriter, store: Store, keys: Keys, now_ms: int, batches: list[tuple[str, bytes]]) -> bool:
         """Add a store's keys as parts and ``batches``. Returns False if the unit gets too large."""
         name, versions, traces = store.name, writer.versions, writer.traced.traces
+        if placed := self.relocations.placed:
+            keys = [each for each in keys if placed.get((name, each[0])) != store.table.stamp_of(each[0])]
         singles = keys
         if store.conflict_resolver is None and writer.batches_fit:
             unbatched: Any = {**versions.stamps, **traces} if traces else versions.stamps

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -23,13 +23,14 @@ from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATION_RETRY_MAX_MS
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
-from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND
+from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND, SWAP_HINTS_MAX_COUNT
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.write_history import failed_between
 from hypercache.slots import slot_of
+from hypercache.store._relocation import is_swap_floor
 from hypercache.token_bucket import TokenBucket
 from hypercache.waiters import Waiters
 from hypercache.wire import Capability, NodeType
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.recipient import Recipient
     from hypercache.ring import Replicas, View
     from hypercache.store import Keyspace, Store
+    from hypercache.store._relocation import Move, Swap
     from hypercache.wire.extension import Trace
 
     _Collected = tuple[Store, Mapping[bytes, Change], Mapping[bytes, Change]]
@@ -169,6 +171,7 @@ class RingReplicator(Sink):
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
+        self._swap_floor = 0  # of the last local swap. It does not have the id of this node
         self._plans = PlanCache(ring, changes, self._peers, self.progress, self.replicas_of)
         self._sender: Any = None
         if COMPILED:
@@ -417,9 +420,19 @@ class RingReplicator(Sink):
             peer.feed.send_floors(self._replicated_stores())
             self.poke()
 
+    def owes_swap_floor(self, node_id: int) -> bool:
+        """Return whether a member has yet to acknowledge the floor of a swap."""
+        floors = self._peers[node_id].feed.floors.acknowledged if node_id in self._peers else {}
+        return any(is_swap_floor(each.floor) and floors.get(name) != each.floor for name, each in self._replicated_stores().items())
+
     def _replicated_stores(self) -> dict[str, Store]:
-        """Return the stores whose floors are replicated. Quorum stores have no floors to replicate."""
-        return {name: store for name, store in self._keyspace.stores.items() if store.level != QUORUM}
+        """Return the stores whose floors are replicated. Quorum stores have none, and that of a swap goes with its records."""
+        return {
+            name: store
+            for name, store in self._keyspace.stores.items()
+            if store.level != QUORUM
+            and (not is_swap_floor(store.floor) or self.ring.view.of(name).slots_of(self.replicas_of(store)))
+        }
 
     # Changes
 
@@ -562,10 +575,57 @@ class RingReplicator(Sink):
                     store=store.name,
                 )
 
+    def value_moving(self, move: Move) -> None:
+        """Queue a local move for the members that hold both keys (`Sink`)."""
+        if not move.is_local:
+            return
+        self._queue_collected()
+        self._plans.forget()
+        source, target = (
+            self.ring.view.of(store.name).targets(slot_of(key), self.replicas_of(store))
+            for store, key in ((move.source, move.key), (move.target, move.new_key))
+        )
+        for node_id in source:
+            if node_id in target and isinstance(feed := self._peer_of(node_id).feed, UnitFeed) and feed.takes_relocations:
+                feed.move(move)
+
+    def swapping(self, swap: Swap) -> bool:
+        """Queue a local swap, or else its floors and keys. Return False if the members hold different slots (`Sink`)."""
+        if not swap.is_local:
+            return True
+        self._queue_collected()
+        self._plans.forget()
+        self._swap_floor, self.position.covering = swap.floor, self.position.last + 1
+        holders = {store: self._holders_of(store) for store in swap.stores}
+        feeds = {node_id: self._peer_of(node_id).feed for node_id in (*self.ring.view.other_nodes(), *self._peers)}
+        if None in holders.values() or not all(isinstance(feed, UnitFeed) for feed in feeds.values()):
+            for feed in feeds.values():
+                if isinstance(feed, UnitFeed):
+                    feed.drop_relocations()
+            return False
+        total = cache(lambda store: swap.checksum(store, store.floor))
+        for node_id, feed in feeds.items():
+            assert isinstance(feed, UnitFeed)
+            held = [store for store, nodes in holders.items() if node_id in (nodes or ())]
+            if len(held) == len(holders) and feed.takes_relocations:
+                feed.swap(swap, total)
+            elif node_id in self.ring.committed.live or sum(swap.other(store).count for store in held) <= SWAP_HINTS_MAX_COUNT:
+                feed.swap_in_full(swap, held)
+            else:
+                feed.on_overflow()
+                feed.swap_in_full(swap, ())
+        return True
+
+    def _holders_of(self, store: Store) -> Replicas | None:
+        """Return the members that get a store's changes, or None if they depend on the slot."""
+        view, count = self.ring.view.of(store.name), self.replicas_of(store)
+        is_unsharded = view.unsharded and (view.pending is None or view.pending.anchored)
+        return view.targets(0, count) if is_unsharded else view.common_targets(count)
+
     def flushed(self, store: Store, floor: int) -> None:
         """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`)."""
         self._queue_collected()
-        if origin_of(floor) == self.ring.view.own_id and store.level != QUORUM:
+        if (origin_of(floor) == self.ring.view.own_id or floor == self._swap_floor) and store.level != QUORUM:
             self.send_flush(store)
 
     def send_flush(self, store: Store) -> None:

@@ -14,11 +14,15 @@ from collections import deque
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
+from hypercache.changes._relocation_codec import Side
 from hypercache.changes.message_builder import EncodedRequest
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
 from hypercache.limits import UNIT_MAX_BYTES
-from hypercache.replication.stream._limits import UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
+from hypercache.replication.stream._limits import UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT, UNIT_RELOCATIONS_MAX_COUNT
+from hypercache.replication.stream._relocations import Relocations
 from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
 from hypercache.replication.stream.retries import backoff_ms
@@ -28,6 +32,7 @@ if TYPE_CHECKING:
 
     from hypercache.replication.stream.request_writer import Batch, Sent
     from hypercache.store import Store
+    from hypercache.store._relocation import Move, Swap
     from hypercache.wire import Message
     from hypercache.wire.parts import Payload
 
@@ -68,6 +73,7 @@ class UnitFeed(Feed):
         self._failed_up_to = 0
         # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
         self._resume_ms = 0
+        self._relocations = Relocations()  # for the next unit
 
     @property
     def sends_units(self) -> bool:
@@ -122,7 +128,14 @@ class UnitFeed(Feed):
     @property
     def has_changes(self) -> bool:
         """Whether changes are queued, or a unit is due or partly sent."""
-        return super().has_changes or self._sending is not None or (self._wants_unit and self.sends_units)
+        is_due = bool(self._relocations.steps) or (self._wants_unit and self.sends_units)
+        return is_due or super().has_changes or self._sending is not None
+
+    @property
+    def takes_relocations(self) -> bool:
+        """Whether the member can be expected to have what it was sent, and to accept the next unit."""
+        is_regular = self.supported and self._mode is _Mode.UNITS and not (self.overflowed or self.backs_off or self.checks_keys)
+        return is_regular and len(self._relocations.steps) < UNIT_RELOCATIONS_MAX_COUNT and self.recipient.needs_whole_units()
 
     def changed(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> None:
         """Queue changed keys."""
@@ -135,6 +148,50 @@ class UnitFeed(Feed):
         discount = discount and self.sends_units and self.retries.attempts < UNIT_REFUSALS_MAX_COUNT
         if not self.outbox.add(store, whole, deadlines, discount=discount):
             self.on_overflow()
+
+    def move(self, move: Move) -> None:
+        """Queue a move, if that saves sending the value. The caller queues both keys in any case."""
+        name, versions = move.source.name, self.writer.versions
+        is_unsent = move.is_journaled or move.key in self.outbox.keys_of(name)
+        if self._relocations.add_move(move, versions.of(name, move.key) if is_unsent else move.follows):
+            versions.forget(name, move.key)
+            versions.record_sent(move.target.name, move.new_key, move.stamp, is_full_value=True)
+
+    def swap(self, swap: Swap, total: Callable[[Store], int]) -> None:
+        """Queue a swap that is about to run. ``total`` returns `Swap.checksum` of all of a store's keys."""
+        one, other = outdated = [dict.fromkeys(self.outbox.keys_of(store.name), COPIED) for store in swap.stores]
+        sides = [
+            Side(store.floor, swap.checksum(store, store.floor, keys, total(store)), keys)
+            for store, keys in zip(swap.stores, outdated, strict=True)
+        ]
+        if self._relocations.add_swap(swap, sides) > self.framer.max_frame // 2:
+            self.swap_in_full(swap, swap.stores)
+            return
+        self.writer.versions.follow_swap(replace(swap, outdated=(one, other)))
+        for store in swap.stores:
+            self.flushed(store.name)
+        for store, keys in zip(swap.stores, outdated, strict=True):
+            self._queue(swap.other(store).name, keys, None, discount=True)
+
+    def swap_in_full(self, swap: Swap, held: Collection[Store]) -> None:
+        """Queue a swap that is about to run as two floors, and all keys of the stores that the member holds."""
+        self.drop_relocations()
+        for store in swap.stores:
+            self.flushed(store.name)
+        for store in held:
+            self._queue(store.name, dict.fromkeys(swap.other(store).keys(), COPIED), None, discount=True)
+
+    def drop_relocations(self, *earlier: Relocations) -> None:
+        """Send the keys in place of the queued relocations, and of those of failed units."""
+        dropped, self._relocations = (*earlier, self._relocations), Relocations()
+        for name, key in [placed for each in dropped for placed in each.placed]:
+            self.writer.versions.forget(name, key)
+        swapped = {store for each in dropped for store in each.swapped if self._stores.get(store.name) is store}
+        for store in sorted(swapped, key=lambda each: each.name):
+            self.floors.add([store.name])
+            # After an overflow, anti-entropy sends the keys.
+            if not self.overflowed:
+                self._queue(store.name, dict.fromkeys(store.keys(), COPIED), None, discount=True)
 
     def resend(self, store: str, keys: Collection[bytes]) -> None:
         """Queue the full records of keys, whatever the member has acknowledged."""
@@ -220,17 +277,24 @@ class UnitFeed(Feed):
             self._mode = _Mode.SINGLE if self.retries.keys or self.retries.floors else _Mode.UNITS
         if self._resume_ms <= now_ms:
             self._resume_ms = 0
-        is_due = bool(self.outbox.count or self.floors.queued or self._wants_unit)
+        is_due = bool(self.outbox.count or self.floors.queued or self._wants_unit or self._relocations.steps)
         return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self.window.is_open
 
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
         stores = self._stores
+        if self.checks_keys or any(stores.get(each.name) is not each for each in self._relocations.stores):
+            self.drop_relocations()
+            if self._mode is not _Mode.UNITS:
+                return
+        relocations, self._relocations = self._relocations, Relocations()
         max_bytes, max_parts = (
             (sys.maxsize, sys.maxsize) if self.recipient.needs_whole_units() else (UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT)
         )
-        first = reserve(min(len(self.outbox), max_parts) + len(self.floors.queued) + UNIT_GAP_COUNT)
-        unit = OutgoingUnit(position, first, {}, self.floors.pop_all(stores), deque(), max_bytes, max_parts)
+        first = reserve(min(len(self.outbox), max_parts) + len(self.floors.queued) + len(relocations.steps) + UNIT_GAP_COUNT)
+        unit = OutgoingUnit(
+            position, first, {}, self.floors.pop_all(stores), deque(), max_bytes, max_parts, relocations=relocations
+        )
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
             name, keys = popped
             if name in stores:
@@ -239,6 +303,7 @@ class UnitFeed(Feed):
         self._units[position] = unit
         if not unit.encode(self.writer, stores, now_ms, settled, self.frame_bytes):
             self._put_back(self._units.pop(position))
+            self.drop_relocations(relocations)
             self._fall_back()
             return
         if not (unit.keys or unit.floors):
@@ -250,6 +315,7 @@ class UnitFeed(Feed):
             self._mode = _Mode.SINGLE
             self._resume_ms = 0
             self.fallbacks += 1
+            self.drop_relocations()
 
     def on_overflow(self) -> None:
         """Handle dropped changes (`Feed.on_overflow`). Without them, no unit is complete."""
@@ -326,6 +392,7 @@ class UnitFeed(Feed):
             self._put_back(unit)
             for name, keys in unit.keys.items():
                 self._forget_versions(name, keys)
+        self.drop_relocations(*(unit.relocations for unit in units.values()))
 
     def _forget_versions(self, name: str, keys: Batch) -> None:
         """Send these keys in full the next time, because the member may lack the versions that it was sent."""

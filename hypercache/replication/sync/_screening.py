@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
+from hypercache.changes._relocation_codec import other_store_in
 from hypercache.changes.record_codec import stamp_in
 from hypercache.errors import MalformedMessageError
 from hypercache.slots import BRACE, hash_tag_of, slot_of
+from hypercache.store._relocation import is_swap_floor
 from hypercache.wire import Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -51,7 +54,7 @@ def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str,
     found: dict[str, list[tuple[bytes, int]]] = {}
     for message, stamp in changes:
         if message.operation != _RECORDS:
-            is_flush = message.operation == Operation.APPLY and not message.key
+            is_flush = message.operation in (Operation.APPLY, Operation.SWAP) and not message.key
             versions = [] if is_flush else [(message.key, stamp)]
         else:
             try:
@@ -61,6 +64,18 @@ def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str,
                 continue
         found.setdefault(message.store, []).extend(versions)
     return found
+
+
+def swap_floors_in(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, int]:
+    """Return the floors among stamped messages that come from a swap, by store."""
+    floors = {}
+    for message, stamp in changes:
+        if message.operation in (Operation.APPLY, Operation.SWAP) and not message.key and is_swap_floor(stamp):
+            floors[message.store] = stamp
+            if message.operation == Operation.SWAP:
+                with suppress(MalformedMessageError):
+                    floors[other_store_in(message)[0]] = stamp
+    return floors
 
 
 def merges_all_writes(store: Store) -> bool:

@@ -120,7 +120,16 @@ class SyncJob:
     def _begin(self) -> None:
         self._anti_entropy.replicator.send_floors(self.node_id)
         # Deferred, so that the caller has the job object before it can finish.
-        self._timer = self._anti_entropy.clock.callLater(0, self._advance)
+        self._timer = self._anti_entropy.clock.callLater(0, self._await_floors)
+
+    def _await_floors(self) -> None:
+        """Begin once the member has judged this node's swaps. Below the floor of a stale one, this node would take no records."""
+        replicator = self._anti_entropy.replicator
+        if replicator.link_to(self.node_id) is not None and replicator.owes_swap_floor(self.node_id):
+            replicator.send_floors(self.node_id)
+            self._timer = self._anti_entropy.clock.callLater(HANDOVER_RETRY_SECONDS, self._await_floors)
+        else:
+            self._advance()
 
     def _advance(self) -> None:
         """Schedule the next step if the windows allow, or finish if no work is left."""

@@ -23,6 +23,8 @@ class MergedRecords(Sink):
     them. Journaling received changes has a cost, so it is on only while a member is not in sync.
     """
 
+    needs_swapped_keys = False
+
     def __init__(self, changes: Changes, queue: Sink) -> None:
         self._changes = changes
         self._queue = queue

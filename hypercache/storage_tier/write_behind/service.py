@@ -75,6 +75,8 @@ class QueueJournal(Protocol):
 class WriteBehind(Sink):
     """Queues the changes of this node's stores until the storage tier has them. Without a ``gate``, it waits for no replica."""
 
+    needs_swapped_keys = False
+
     def __init__(
         self,
         file: QueueFile,

@@ -170,6 +170,7 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
     put_new_key(target_store, target, with_tags(value, store.tags(source)), store.deadline(source) or 0)
     if target_store is store:
         store.hand_over_tags(source, target)
+    store.note_move(source, target_store, target)
     store.delete(source)
     if store.events is not None:
         store.events.happened(store, "g", f"{name}_from", source)

@@ -1,0 +1,242 @@
+"""Replicas repeat RENAME, MOVE and SWAPDB on their own copies, and get the whole values if they cannot."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from hypercache.cluster_state.commands import SetWeight, proposal
+from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.store import Store
+from tests.harness.relocations import DATABASES_COUNT, contents, create, random_command
+from tests.harness.simulated import SimulatedCluster
+from tests.replication.sync.bank import await_in_sync
+
+
+class Unsharded(SimulatedCluster):
+    """The databases have the same primary. Database 0 has the lists a and b, and each has a key with its number."""
+
+    def __init__(self, size=3, *settings):
+        super().__init__(size, f"resp.databases={DATABASES_COUNT}", "cluster.sharding=off", *settings)
+        self.first = self.primary()
+        self.writer = self.client(self.first)
+        self.send_commands(create("a"), create("b", "other"), "SET k 0", "SELECT 1", "SET k 1", "SELECT 2", "SET k 2", "SELECT 0")
+
+    @property
+    def replicas(self):
+        view = self.node(self.primary()).sharding.ring.view.of("default")
+        return list(view.targets(0, 3))
+
+    def send_commands(self, *commands, seconds=0.1):
+        self.writer.send_all(*(each.split() if isinstance(each, str) else each for each in commands))
+        self.run(seconds)
+
+    def contents(self, number):
+        keyspace = self.node(number).keyspace
+        keyspace.advance(max(self.node(each).keyspace.now_ms for each in self.running()))
+        return contents(keyspace)
+
+    def values(self, number):
+        return [{key: each[0] for key, each in some.items()} for some in self.contents(number)]
+
+    def assert_equal(self):
+        self.wait(lambda: all(self.contents(each) == self.contents(self.primary()) for each in self.replicas), 0.2)
+
+    def failures(self):
+        return sum(feed.failures for feed in self.node(self.first).sharding.replication.replicator.feeds.values())
+
+
+@pytest.fixture
+def received_bytes(monkeypatch):
+    """The sizes of the messages that Python handles at the replicas. The compiled core takes no large collections."""
+    sizes, original = [], ReplicateHandler.handle
+
+    def handle(self, context, message):
+        sizes.append(len(message.value))
+        return original(self, context, message)
+
+    monkeypatch.setattr(ReplicateHandler, "handle", handle)
+    return sizes
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "RENAME a b",
+        "MOVE a 1",
+        "RPUSH a x,RENAME a b,RPUSH b y,EXPIRE b 100",
+        "EXPIRE a 100,RPUSH b x,RENAME b c,RENAME a b,RENAME c a",
+        "MOVE a 1,FLUSHDB",
+        "SWAPDB 0 1",
+        "SET k new,DEL b,SWAPDB 0 1,SELECT 1,RPUSH a x,RENAME a c,SELECT 0,FLUSHDB",
+        "SELECT 1,FLUSHDB,SWAPDB 0 1,SWAPDB 1 2,SELECT 2,EXPIRE a 100",
+    ],
+)
+def test_replicas_get_no_large_value_again(received_bytes, commands):
+    cluster = Unsharded()
+    received_bytes.clear()
+    failures = cluster.failures()
+    cluster.send_commands("MULTI", *commands.split(","), "EXEC")
+    cluster.assert_equal()
+    assert (0 < sum(received_bytes) < 1000, cluster.failures()) == (True, failures)
+
+
+def test_value_is_not_sent_again_by_a_new_primary(received_bytes):
+    cluster = Unsharded()
+    cluster.stop(cluster.first)
+    cluster.run(1)
+    received_bytes.clear()
+    assert cluster.ask_and_run(cluster.primary(), "RENAME", "a", "c") == b"OK"
+    other = next(each for each in cluster.running() if each != cluster.primary())
+    assert (cluster.contents(other), sum(received_bytes) < 1000) == (cluster.contents(cluster.primary()), True)
+
+
+@pytest.mark.parametrize("command", ["RENAME a c", "SWAPDB 0 1"])
+def test_replica_with_another_version_gets_the_whole_values(command):
+    cluster = Unsharded()
+    store = cluster.node(cluster.replicas[0]).keyspace.by_index(0)
+    store.table.put(b"a", b"outdated", 0, store.table.stamp_of(b"a") - (1 << 64))
+    cluster.send_commands(command)
+    cluster.assert_equal()
+
+
+def test_key_that_is_deleted_after_an_unacknowledged_swap_stays_deleted():
+    cluster = Unsharded()
+    cluster.partition(cluster.replicas[:1], [cluster.first], one_way=True)
+    cluster.send_commands("SWAPDB 0 1")
+    cluster.send_commands("DEL k")
+    cluster.node(cluster.first).sharding.links.link_to(cluster.replicas[0]).transport.abortConnection()
+    cluster.heal()
+    cluster.run(1)
+    cluster.assert_equal()
+
+
+def test_members_without_the_stores_get_only_the_floors():
+    cluster = Unsharded(4)
+    cluster.send_commands("SWAPDB 0 1")
+    cluster.assert_equal()
+    (other,) = {*cluster.running()} - {cluster.first, *cluster.replicas}
+    floors = [cluster.node(each).keyspace.by_index(0).floor for each in (other, cluster.first)]
+    assert (cluster.contents(other), floors[0]) == ([{}] * DATABASES_COUNT, floors[1])
+
+
+def test_keys_are_not_listed_for_a_member_that_is_down(monkeypatch):
+    monkeypatch.setattr("hypercache.replication.stream.replicator.SWAP_HINTS_MAX_COUNT", 1)
+    cluster = Unsharded()
+    down = cluster.replicas[0]
+    cluster.stop(down, durable=True)
+    with monkeypatch.context() as patches:
+        patches.delattr(Store, "keys")
+        cluster.send_commands("SWAPDB 0 1")
+    cluster.start(down)
+    await_in_sync(cluster, down)
+    cluster.assert_equal()
+
+
+@pytest.mark.parametrize("command", ["RENAME a c", "SWAPDB 0 1"])
+def test_operation_that_one_replica_has_survives_a_failover(command):
+    cluster = Unsharded()
+    cluster.partition([cluster.first], cluster.replicas[:1], one_way=True)
+    cluster.send_commands(command)
+    expected = cluster.contents(cluster.first)
+    cluster.kill(cluster.first)
+    cluster.heal()
+    cluster.run(6)
+    assert [cluster.contents(each) for each in cluster.running()] == [expected] * 2
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("command", ["RENAME a c", "SWAPDB 0 1"])
+def test_operation_that_no_replica_has_is_discarded_as_a_whole(command, restarts):
+    cluster = Unsharded()
+    expected = cluster.values(cluster.first)
+    cluster.partition([cluster.first], cluster.replicas)
+    cluster.send_commands(command)
+    assert cluster.values(cluster.first) != expected
+    if restarts:
+        cluster.kill(cluster.first, durable=True)
+    cluster.wait(lambda: cluster.primary() != cluster.first)
+    cluster.heal()
+    if restarts:
+        cluster.start(cluster.first)
+    await_in_sync(cluster, cluster.first)
+    cluster.run(6)
+    assert [cluster.values(each) for each in cluster.running()] == [expected] * 3
+
+
+def test_swap_that_only_a_member_without_the_stores_has_seen_deletes_nothing():
+    cluster = Unsharded(4)
+    expected = cluster.values(cluster.first)
+    (other,) = {*cluster.running()} - {cluster.first, *cluster.replicas}
+    cluster.partition([cluster.first], cluster.replicas)
+    cluster.send_commands("SWAPDB 0 1")
+    assert cluster.node(other).keyspace.by_index(0).floor
+    cluster.kill(cluster.first)
+    cluster.heal()
+    cluster.wait(lambda: cluster.primary() != cluster.first)
+    cluster.node(other).control.propose(proposal(SetWeight(cluster.first, 0)))
+    cluster.wait(lambda: other in (cluster.primary(), *cluster.replicas) and not cluster.node(other).sharding.ring.view.pending, 60)
+    assert [cluster.values(each) for each in cluster.running()] == [expected] * 3
+
+
+def test_swapped_copy_is_merged_if_it_is_the_only_one():
+    cluster = Unsharded()
+    cluster.send_commands("SWAPDB 0 1")
+    expected, replicas = cluster.values(cluster.first), cluster.replicas
+    cluster.kill(cluster.first, durable=True)
+    cluster.kill(*replicas)
+    cluster.start(*replicas)
+    cluster.wait_ready(*replicas)
+    cluster.start(cluster.first)
+    await_in_sync(cluster, cluster.first)
+    cluster.run(2)
+    assert [cluster.values(each) for each in cluster.running()] == [expected] * 3
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_commands_with_slow_and_lost_links_leave_equal_copies(seed):
+    rng, cluster = random.Random(seed), Unsharded(3, "replication.repair_interval=3600", "replication.window=4")
+    for _ in range(25):
+        for _ in range(rng.randint(1, 4)):
+            commands = [random_command(rng) for _ in range(rng.randint(1, 4))]
+            cluster.send_commands(*(("MULTI", *commands, "EXEC") if rng.random() < 0.3 else commands), seconds=rng.random() / 100)
+            if rng.random() < 0.1:
+                cluster.slow_down(rng.choice((0, 0.05)), [cluster.first], [rng.choice(cluster.replicas)])
+            if rng.random() < 0.04 and (link := cluster.node(cluster.first).sharding.links.link_to(rng.choice(cluster.replicas))):
+                link.transport.abortConnection()
+        if rng.random() < 0.3:
+            cluster.run(1)
+            cluster.assert_equal()
+    assert cluster.primary() == cluster.first
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_single_failures_neither_lose_nor_duplicate_a_value_that_is_moved_around(seed):
+    def all_values(number):
+        return sorted(value for some in cluster.values(number) for value in some.values())
+
+    rng, cluster = random.Random(seed), Unsharded(3 + seed % 2)
+    expected = all_values(cluster.first)
+    for _ in range(3):
+        primary, failing = cluster.primary(), rng.choice((cluster.primary(), cluster.primary(), *cluster.replicas))
+        others = [each for each in cluster.running() if each != failing]
+        cluster.writer = cluster.client(primary)
+        for step in range(12):
+            if step == 6:
+                cluster.partition([failing], rng.sample(others, rng.randint(1, len(others))), one_way=rng.random() < 0.5)
+            one, other = rng.sample(range(DATABASES_COUNT), 2)
+            key, new_key = rng.sample("abc", 2)
+            commands = (("SWAPDB", one, other), ("RENAMENX", key, new_key), ("MOVE", key, other))
+            cluster.send_commands(("SELECT", one), rng.choice(commands), seconds=rng.random() / 100)
+        if is_killed := rng.random() < 0.6:
+            cluster.kill(failing, durable=rng.random() < 0.7)
+        cluster.run(rng.choice((0.1, 5)))
+        cluster.heal()
+        if is_killed:
+            cluster.start(failing)
+        cluster.run(2)
+        await_in_sync(cluster, *cluster.running())
+        cluster.run(6)
+        cluster.assert_equal()
+        assert all_values(cluster.primary()) == expected
