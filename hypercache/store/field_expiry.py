@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 STEP_COUNT: Final = 16
 """Values checked per step."""
 
+_STEP_FIELDS_COUNT: Final = 1024
+"""Fields of one hash that a step removes. A command that accesses the hash removes the rest."""
+
 _STALE_CHECKS_COUNT: Final = 2
 """Expiry index entries checked for each new entry. This keeps at most half of the entries stale."""
 
@@ -73,7 +76,8 @@ def _check_fields(store: Store, due: Table, key: bytes) -> None:
     elif parts.soonest(value) > store.now_ms:
         due.put(key, b"", parts.soonest(value), 0)
     else:
-        _expire_parts(store, key, copy_on_write(store, key, value), parts)
+        # All members of a Raft store must get the same result, whatever their release.
+        _expire_parts(store, key, copy_on_write(store, key, value), parts, is_limited=not store.table.logged)
 
 
 def next_expiry(store: Store, key: bytes) -> int:
@@ -133,8 +137,9 @@ def linger(store: Store, key: bytes, value: Any) -> None:
         value.__class__, value.until = LingeringHash, store.now_ms + int(HASH_LINGER_SECONDS * 1000)
 
 
-def _expire_parts(store: Store, key: bytes, value: Any, parts: Parts) -> Any:
-    expired = parts.expire(value, store.now_ms)
+def _expire_parts(store: Store, key: bytes, value: Any, parts: Parts, *, is_limited: bool = False) -> Any:
+    is_limited = is_limited and type(value) is ExpiringHash
+    expired = value.expire(store.now_ms, _STEP_FIELDS_COUNT) if is_limited else parts.expire(value, store.now_ms)
     store.expired_fields += len(expired)
     _revise(store, key, value, (parts.command, key, *expired))
     if store._events is not None:

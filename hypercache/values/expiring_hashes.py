@@ -79,9 +79,9 @@ class ExpiringHash(Hash):
         self._forget_deadlines(1)
         return True
 
-    def expire(self, now_ms: int) -> list[bytes]:
-        """Remove and return the expired fields."""
-        expired = self.due(now_ms)
+    def expire(self, now_ms: int, limit: int | None = None) -> list[bytes]:
+        """Remove and return the expired fields. Of a large hash, at most ``limit``."""
+        expired = self.due(now_ms, limit)
         if self.order is not None:
             del self.order[: len(expired)]
         for field in expired:
@@ -99,13 +99,14 @@ class ExpiringHash(Hash):
             del self.deadlines, self.order
             self.__class__ = Hash  # type: ignore[assignment]
 
-    def due(self, now_ms: int) -> list[bytes]:
-        """Return the expired fields."""
+    def due(self, now_ms: int, limit: int | None = None) -> list[bytes]:
+        """Return the expired fields. Of a large hash, at most ``limit``."""
         if self.soonest > now_ms:
             return []
         if self.order is None:
             return [field for field, deadline in self.deadlines.items() if deadline <= now_ms]
-        return [field for _, field in self.order[: self.order.bisect_left((now_ms + 1, b""))]]
+        count = self.order.bisect_left((now_ms + 1, b""))
+        return [field for _, field in self.order[: count if limit is None else min(count, limit)]]
 
     def soonest_after(self, now_ms: int) -> int | None:
         """Return the earliest deadline that has not passed, or None."""

@@ -153,3 +153,15 @@ def test_large_hash_tracks_its_field_deadlines() -> None:
     assert dict(value) == {b"1": b"w", b"999": b"v"}
     assert value.size < plain
     assert type_of(value).parts is None
+
+
+def test_many_fields_with_one_deadline_expire_in_steps() -> None:
+    store, fields = holding(), [b"%d" % number for number in range(3000)]
+    store.put(b"k", ExpiringHash([(field, b"v") for field in fields], dict.fromkeys(fields[1:], NOW + 10)))
+    stamp, sizes = stamp_of(store, b"k"), []
+    store.advance(NOW + 10)
+    while store.expire_fields():
+        sizes.append(len(store.table.get(b"k")))
+    assert (sizes, store.expired_fields) == ([1976, 952, 1], 2999)
+    deletions = store.operation_log.since(b"k", stamp, stamp_of(store, b"k") - 1)
+    assert [len(each) - 2 for each in deletions] == [1024, 1024]
