@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.remote._buffers import Buffers
     from hypercache.replication.sync.rate_limit import RateLimit
 
 _FIRST: Final = 1
@@ -52,7 +53,7 @@ class Channel:
         self._window_bytes = window_bytes
         self._pace = pace
         self._piece_bytes = min(REMOTE_PIECE_BYTES, link.longest[RemoteRequest.TYPE] - _FIXED_BYTES)
-        self._queue: deque[tuple[bytes, Deferred[Any]]] = deque()
+        self._queue: deque[tuple[bytes | Buffers, Deferred[Any]]] = deque()
         self._offset = 0  # in the first request of the queue
         self._unanswered_bytes = 0
         self._timer: Any = None
@@ -62,11 +63,11 @@ class Channel:
         """Whether a request waits to be sent."""
         return bool(self._queue)
 
-    def request(self, data: bytes, *, may_overtake: bool = False) -> Deferred[Any]:
+    def request(self, data: bytes | Buffers, *, may_overtake: bool = False) -> Deferred[Any]:
         """Send an encoded request. The Deferred fails with RemoteError. Cancelling it drops what is not sent yet."""
         result: Deferred[Any] = Deferred()
         if may_overtake and len(data) <= self._piece_bytes:
-            self._send(_ALONE, data, result)
+            self._send(_ALONE, data[:], result)
         else:
             self._queue.append((data, result))
             if self._timer is None:

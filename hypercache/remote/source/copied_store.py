@@ -14,7 +14,7 @@ from hypercache.remote.source.encoder import RecordEncoder
 from hypercache.remote.source.slots import QueriedSlots, SlotStates, large_last
 from hypercache.replication.sync.diff import keys_of
 from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
-from hypercache.store._encoded_ahead import AHEAD_MIN_BYTES
+from hypercache.store._encoded_ahead import AHEAD_MIN_BYTES, EncodedAhead
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ class Sent(msgspec.Struct):
     queried: QueriedSlots | None
     is_partial: bool
     copied: int = 0  # the slots whose copy it completes
+    ahead: dict[bytes, EncodedAhead] = {}  # kept, because a large value can make the standby stall and end the session
 
 
 class CopiedStore:
@@ -232,8 +233,8 @@ class CopiedStore:
         if store is not None and sent.keys:
             self.encoder.encode(store, sent.keys, section)
             self.sent_bytes += sum(map(len, section.batches)) + sum(len(each.data) for each in section.large)
-        if copies and not self.encoder.is_encoding_ahead:
-            self.encoder.discard_ahead()
+        if (copies or section.large) and not self.encoder.is_encoding_ahead:
+            sent.ahead = self.encoder.take_ahead()
         return (section, sent) if sent.keys or sent.has_floor or sent.queried else None
 
     def _release(self, sent: Sent) -> None:
@@ -300,6 +301,7 @@ class CopiedStore:
             self._slots_changed()
         if sent.keys:
             self.encoder.forget(sent.keys)
+            self.encoder.restore_ahead(sent.ahead)
             self._requeued_slots |= sent.copied
             self._changed_at = min(sent.since, self._now() if self._changed_at is None else self._changed_at)
             self._keep(sent.keys)

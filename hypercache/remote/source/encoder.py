@@ -54,9 +54,14 @@ class RecordEncoder:
             self._unfinished.pop()
         return bool(self._unfinished)
 
-    def discard_ahead(self) -> None:
-        """Release the values that were encoded ahead."""
-        self._ahead, self._unfinished = {}, []
+    def take_ahead(self) -> dict[bytes, EncodedAhead]:
+        """Remove and return the values that were encoded ahead."""
+        ahead, self._ahead, self._unfinished = self._ahead, {}, []
+        return ahead
+
+    def restore_ahead(self, ahead: dict[bytes, EncodedAhead]) -> None:
+        """Take back a result of `take_ahead`, because its keys must be sent again."""
+        self._ahead.update(ahead)
 
     def take_resent_bytes(self) -> int:
         """Return and reset the size of the values that were sent in full although the standby had an earlier version."""
@@ -67,7 +72,7 @@ class RecordEncoder:
         """Send the next change of some keys, or of all, in full."""
         if keys is None:
             self._versions.clear()
-            self.discard_ahead()
+            self.take_ahead()
         for key in self._versions.keys() & keys if keys and self._versions else ():
             del self._versions[key]
 
@@ -99,5 +104,5 @@ class RecordEncoder:
             return LargeRecord(key, stamp_bytes(stamp), record.deadline, commands, base=stamp_bytes(base))
         value = ((self._ahead[key].record() if key in self._ahead else None) or record).value
         self._resent_bytes += len(value) if base else 0
-        data: Any = value if type(value) is bytes else memoryview(value)
+        data: Any = memoryview(value)
         return LargeRecord(key, stamp_bytes(stamp), record.deadline, data, type(value) is not bytes)

@@ -22,6 +22,7 @@ from hypercache.backoff import Backoff
 from hypercache.cluster_state.remotes import covered_stores, needs_one_primary, store_identity
 from hypercache.errors import RemoteError
 from hypercache.remote import _limits
+from hypercache.remote._buffers import Buffers
 from hypercache.remote.connection import ignore
 from hypercache.remote.messages import Receipt, Summary, Unit
 from hypercache.remote.source.copied_store import CopiedStore, Sent
@@ -417,7 +418,8 @@ class Sender:
     def _send(self, sections: list[Section], sent: dict[CopiedStore, Sent], *, is_complete: bool) -> None:
         assert self._channel is not None, "a session is running"
         unit = self._next_unit(sections, is_partial=any(each.is_partial for each in sent.values()))
-        data = msgspec.msgpack.encode(unit)
+        has_large = any(len(each.data) >= limits.MIB for section in sections for each in section.large)
+        data = Buffers(unit) if has_large else msgspec.msgpack.encode(unit)
         in_flight = _InFlight(len(data), sent, unit.cut_ms, is_complete, self._channel.request(data))
         self._in_flight.append(in_flight)
         self._in_flight_bytes += len(data)

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import random
 
+import msgspec
 import pytest
 
+from hypercache import limits
+from hypercache.remote._buffers import Buffers
+from hypercache.remote.messages import LargeRecord, Query, Section, Unit
 from hypercache.remote.source import copied_store
+from hypercache.remote.source.sender import Sender
 from hypercache.store import _encoded_ahead
 from hypercache.store._encoded_ahead import EncodedAhead
 from hypercache.values import Encoded, _versions, decoded, encoded
@@ -100,3 +105,33 @@ def test_a_standby_gets_large_values(
     for command in (("ZRANGE", "z", 0, -1, "WITHSCORES"), ("HGETALL", "h")):
         assert ask(standby, *command) == ask(source, *command)
     assert sorted(outcomes) == [not is_written, True]
+
+
+@pytest.mark.slow
+def test_a_value_that_is_sent_to_a_standby_again_is_not_encoded_again(
+    outcomes: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, standby = regions(1, 1, settings=(LISTEN,))
+    ask(source, "RPUSH", "k", *[bytes(1000)] * (limits.MIB // 1000 + 1))
+    send = Sender._send
+
+    def send_and_end(self: Sender, *arguments: object, **options: bool) -> None:
+        send(self, *arguments, **options)
+        if outcomes == [True] and self._in_flight[-1].size > limits.MIB:
+            self._end_session()
+
+    monkeypatch.setattr(Sender, "_send", send_and_end)
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    catch_up(source)
+    assert (outcomes, ask(standby, "LLEN", "k")) == ([True, True], ask(source, "LLEN", "k"))
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_slices_of_buffers_decode_as_the_message(size: int) -> None:
+    def unit(wrap: type) -> Unit:
+        large = [LargeRecord(b"k", b"stamp", 5, wrap(data), True) for data in (bytes(range(200)), b"")]
+        return Unit(1, 2, 3, 4, 5, 6, 7, [Section("s", batches=[b"batch"], large=large, query=Query(digests={1: 2}))], True)
+
+    buffers = Buffers(unit(memoryview))
+    data = b"".join(buffers[start : start + size] for start in range(0, len(buffers), size))
+    assert msgspec.msgpack.decode(data, type=Unit) == unit(bytes)
