@@ -20,7 +20,7 @@ from hypercache.limits import (
 from hypercache.store.table import ORIGIN_BITS
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import KeysView, Sequence
 
 _NO_STAMP: Final = 1
 """Precedes every real stamp."""
@@ -125,6 +125,14 @@ class OperationLog(_Decoding):
         """Return True if the key's last logged change has this stamp."""
         chain = self._by_key.get(key)
         return chain is not None and chain[-1][1] == stamp
+
+    def keys(self) -> KeysView[bytes]:
+        """Return the keys that have a chain."""
+        return self._by_key.keys()
+
+    def versions(self, key: bytes, stamp: int) -> list[int]:
+        """Return the stamps from which logged steps lead to this one, oldest first."""
+        return [before for before, _, _ in self._by_key[key]] if self.leads_to(key, stamp) else []
 
     def commands_since(self, key: bytes, follows: int, stamp: int) -> bytes | None:
         """Return the commands between two stamps of a key in RESP, or None if some are no longer logged."""

@@ -82,14 +82,43 @@ def test_replicas_get_no_large_value_again(received_bytes, commands):
     assert (0 < sum(received_bytes) < 1000, cluster.failures()) == (True, failures)
 
 
-def test_value_is_not_sent_again_by_a_new_primary(received_bytes):
+@pytest.mark.parametrize("commands", ["RENAME a c", "RPUSH a x,RPUSH a y", "LPOP a,RENAME a c"])
+@pytest.mark.parametrize("event", ["new primary", "restarted primary", "restarted replica"])
+def test_value_is_not_sent_again_after_a_restart_or_a_failover(monkeypatch, received_bytes, event, commands):
+    monkeypatch.setattr("hypercache.replication.stream._assumed_bases.ASSUMED_BASE_MIN_BYTES", 0)
     cluster = Unsharded()
-    cluster.stop(cluster.first)
+    stopped = cluster.replicas[0] if event == "restarted replica" else cluster.first
+    cluster.stop(stopped, durable=True)
+    if event != "new primary":
+        cluster.start(stopped)
+        await_in_sync(cluster, stopped)
     cluster.run(1)
     received_bytes.clear()
-    assert cluster.ask_and_run(cluster.primary(), "RENAME", "a", "c") == b"OK"
-    other = next(each for each in cluster.running() if each != cluster.primary())
-    assert (cluster.contents(other), sum(received_bytes) < 1000) == (cluster.contents(cluster.primary()), True)
+    for command in commands.split(","):
+        cluster.ask_and_run(cluster.primary(), *command.split())
+    assert all(cluster.contents(each) == cluster.contents(cluster.primary()) for each in cluster.running())
+    assert sum(received_bytes) < 1000
+
+
+def test_base_is_guessed_again_after_another_node_has_changed_the_value(monkeypatch, received_bytes):
+    monkeypatch.setattr("hypercache.replication.stream._assumed_bases.ASSUMED_BASE_MIN_BYTES", 0)
+    cluster = Unsharded()
+    for number in cluster.running():
+        store = cluster.node(number).keyspace.by_index(0)
+        store.apply_put(b"a", store.record(b"a").value, 0, (store.table.stamp_of(b"a") | (1 << 64) - 1) + 100)
+    received_bytes.clear()
+    cluster.send_commands("RPUSH a x")
+    cluster.assert_equal()
+    assert sum(received_bytes) < 1000
+
+
+def test_base_of_a_new_value_is_not_guessed(monkeypatch):
+    monkeypatch.setattr("hypercache.replication.stream._assumed_bases.ASSUMED_BASE_MIN_BYTES", 0)
+    cluster = Unsharded()
+    failures = cluster.failures()
+    cluster.send_commands("MULTI", create("c"), "RPUSH c x", "EXEC")
+    cluster.assert_equal()
+    assert cluster.failures() == failures
 
 
 @pytest.mark.parametrize("command", ["RENAME a c", "SWAPDB 0 1"])

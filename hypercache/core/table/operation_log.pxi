@@ -152,6 +152,16 @@ cdef class OperationLog:
         """Return True if the key's last logged change has this stamp."""
         return self.used_bytes != 0 and self.chain_to(key, unboxed_stamp(stamp)) is not None
 
+    def keys(self):
+        """Return the keys that have a chain."""
+        return self.chains.keys()
+
+    def versions(self, bytes key not None, stamp):
+        """Return the stamps from which logged steps lead to this one, oldest first."""
+        cdef Chain chain = self.chain_to(key, unboxed_stamp(stamp))
+        cdef size_t index
+        return [] if chain is None else [boxed_stamp(chain.step(index).base) for index in range(chain.first, chain.count)]
+
     def commands_since(self, bytes key not None, follows, stamp):
         """Return the commands between two stamps of a key in RESP, or None if some are no longer logged."""
         cdef Chain chain = self.chain_to(key, unboxed_stamp(stamp))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from functools import partial
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
@@ -240,6 +241,13 @@ class StoreLog(Sink):
         self._rotation_waiters.append(done)
         if not self._busy:
             self._advance()
+
+    def note_loaded(self, large_keys: Mapping[str, Iterable[bytes]]) -> None:
+        """Let deltas build on the values that were just recovered. If there are too many, the largest are remembered."""
+        loaded = ((store.table.size_of(key), store, key) for store in self._stores() for key in large_keys.get(store.name, ()))
+        for size, store, key in sorted(loaded, key=itemgetter(0)):
+            if size:
+                self._acknowledged.record_sent(store.name, key, store.table.stamp_of(key), is_full_value=True)
 
     def note_snapshot(self) -> None:
         """Forget the logged versions of large values that a snapshot taken now would lack, for example after an eviction."""

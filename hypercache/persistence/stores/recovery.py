@@ -13,6 +13,7 @@ from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
+from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores._limits import PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
@@ -144,6 +145,7 @@ class StoreRecovery:
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
         self.levels: dict[str, RecoveredEpochs] = {}  # synced epochs of quorum stores by name; valid only if `complete`
         self.copies = b""  # the last histories of the copies (`Batch.copies`)
+        self.large_keys: dict[str, set[bytes]] = {}  # by store, the keys that have had a large collection
         self.cut_bytes = 0  # size of the torn tail of the last segment
 
     def steps(self) -> Iterator[None]:
@@ -475,6 +477,8 @@ class StoreRecovery:
             raise BadRecord(offset, f"operation {operation} is not valid in a store's log", checksum_ok=True)
         if more is not None and more.version_vector is not None:
             store.restore_vector(key, stamp, more.version_vector)
+        if store.table.size_of(key) >= DELTA_VALUE_MIN_BYTES:
+            self.large_keys.setdefault(message.store, set()).add(key)
 
     def _relocate(self, store: Any, message: ReplicateData, stamp: int, follows: int) -> None:
         """Repeat a move or a swap, unless the snapshot has its result."""
@@ -493,6 +497,8 @@ class StoreRecovery:
         elif max(store.floor, other.floor) < stamp:
             swap = Swap((store, other), stamp)
             swap.run_silently()
+            large = self.large_keys
+            large[name], large[message.store] = large.get(message.store, set()), large.get(name, set())
             self.stamp = max(self.stamp, swap.restamped(stamp))
 
     def _remove_orphan(self, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:

@@ -29,3 +29,5 @@ NON_MEMBER_WAIT_SECONDS: Final = 5.0
 UNIT_RELOCATIONS_MAX_COUNT: Final = 1024
 # After a swap of more keys, a member that is not in sync gets them from anti-entropy, in slices.
 SWAP_HINTS_MAX_COUNT: Final = 4096
+# The base of a smaller value is not guessed, because the compiled core may have sent it in full without recording that.
+ASSUMED_BASE_MIN_BYTES: Final = 512 << 10

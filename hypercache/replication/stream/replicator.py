@@ -23,6 +23,7 @@ from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATION_RETRY_MAX_MS
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
+from hypercache.replication.stream._assumed_bases import AssumedBases
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND, SWAP_HINTS_MAX_COUNT
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream.peer_feed import PeerFeed
@@ -171,6 +172,7 @@ class RingReplicator(Sink):
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
+        self._assumed_bases = AssumedBases(self._now_ms())
         self._swap_floor = 0  # of the last local swap. It does not have the id of this node
         self._plans = PlanCache(ring, changes, self._peers, self.progress, self.replicas_of)
         self._sender: Any = None
@@ -445,10 +447,15 @@ class RingReplicator(Sink):
         if store.level == QUORUM:
             # `hypercache.replication.quorum.manager` replicates these.
             return
+        self._assumed_bases.on_changed(store, whole, self._feeds_in_sync)
         self._collected.append((store, whole, deadlines))
         self.position.covering = self.position.last + 1
         if self.traced.traces:
             self._queue_collected()
+
+    def _feeds_in_sync(self) -> list[Feed]:
+        live = self.ring.committed.live
+        return [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed.extended]
 
     def queue_changes(self) -> None:
         """Put all changes so far into the feeds, and schedule a send."""

@@ -262,6 +262,7 @@ class LocalPersistence:
         keyspace.end_loading()
         # Subscribe only now, so that loaded records do not count as changes.
         if self._log is not None:
+            self._log.note_loaded(recovery.large_keys)
             self._changes.add(self._log)
         self._changes.add(self._saver)
         self.loading = False

@@ -57,10 +57,13 @@ def test_large_values_are_not_logged_again(commands, operations):
     assert sorted(logged(node, client, *commands.split(","))) == sorted(operations.split())
 
 
-def test_value_from_before_a_restart_is_not_logged_again():
+@pytest.mark.parametrize("before", ["PING", "BGSAVE", "SWAPDB 0 1,SWAPDB 1 2,SWAPDB 0 2", "RENAME a b,RENAME b a"])
+@pytest.mark.parametrize(("command", "operations"), [("RENAME a b", ["MOVE", "DELETE"]), ("RPUSH a x", ["APPLY"])])
+def test_value_from_before_a_restart_is_not_logged_again(before, command, operations):
     node, client = started()
     client.run(*create("a"))
-    assert logged(*started(restarted(node)), "RENAME a b") == ["MOVE", "DELETE"]
+    logged(node, client, *before.split(","))
+    assert logged(*started(restarted(node)), command) == operations
 
 
 def test_log_has_whole_values_below_the_feature_level():
