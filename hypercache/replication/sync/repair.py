@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from itertools import compress, repeat
-from math import inf
+from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.stamps import make_stamp
@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 _PLANNED_SLOTS_COUNT: Final = 256
 _PLANNED_STEPS_COUNT: Final = 16
 """Slots per planning step, and planning steps per tick."""
+_STAMPED_SLOTS_COUNT: Final = SLOTS // 4
+"""Slots per planning step once they are grouped."""
 
 _Chunk = tuple[str, Sequence[int], Sequence[int], bool]
 """(store, slots, the members that hold them, whether to use one joint digest)."""
@@ -254,6 +256,7 @@ class Repair:
                 self._queued += len(slots)
             if moved := self._former_slots(store, view):
                 self._drop_slots(store, list(slots_in(moved)), view.primaries_by(count))
+            yield from repeat(None, ceil(len(stamps) / _STAMPED_SLOTS_COUNT))
         self._total = self._queued
 
     def _split(self, store: Store, slots: Sequence[int]) -> Iterator[Sequence[int]]:

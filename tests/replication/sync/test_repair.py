@@ -46,7 +46,8 @@ def test_former_slot_is_kept_if_its_primary_did_not_hold_it_during_the_sync():
     assert (cluster.ask(2, "GET", key), replication.repair.dropped) == (b"only copy", 1)
 
 
-def test_overdue_round_sends_the_joint_digests_of_one_store_per_slice():
+def repair_of_many_stores():
+    """Return the repair of a primary of several stores, once it has planned a round."""
     cluster = SimulatedCluster(2, "cluster.sharding=off", "replication.repair_interval=1")
     for number in (1, 2):
         for index in range(1, 9):
@@ -55,6 +56,11 @@ def test_overdue_round_sends_the_joint_digests_of_one_store_per_slice():
     cluster.wait(lambda: any(each._queued > 4 * SLOTS for each in repairs))
     repair = max(repairs, key=lambda each: each._queued)
     cluster.wait(lambda: repair._planning is None)
+    return repair
+
+
+def test_overdue_round_sends_the_joint_digests_of_one_store_per_slice():
+    repair = repair_of_many_stores()
     repair._began, queued = repair._began - 1, repair._queued
     assert repair._do_some()
     assert queued - repair._queued == SLOTS
@@ -73,3 +79,12 @@ def test_mismatch_does_not_make_equal_slots_settle_one_by_one():
     assert not one_by_one.called
     assert slot in repair._settled["default"]
     assert list(repair._mismatches) == [(2, "other", 0)]
+
+
+def test_round_plans_few_stores_per_slice():
+    repair = repair_of_many_stores()
+    repair._chunks.clear()
+    repair._began, repair._queued = -inf, 0
+    assert repair._do_some()
+    assert repair._planning is not None
+    assert 0 < repair._queued <= 4 * SLOTS
