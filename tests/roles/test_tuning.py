@@ -113,3 +113,12 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 def test_copies_of_large_values_reuse_freed_memory() -> None:
     keeps, plain = (int(subprocess.check_output([sys.executable, "-c", FAULTS_OF_COPIES, how])) for how in ("keeps", "plain"))
     assert 5 * keeps < plain
+
+
+def test_start_does_not_visit_the_loaded_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    generations: list[int] = []
+    monkeypatch.setattr(gc, "collect", lambda generation=2: generations.append(generation))
+    for name in ("freeze", "set_threshold"):
+        monkeypatch.setattr(gc, name, lambda *_: None)
+    tuning.tune_garbage_collection()
+    assert generations == [1]

@@ -42,9 +42,9 @@ def gc_paused() -> Iterator[None]:
 
 def tune_garbage_collection() -> None:
     """Freeze the existing objects and keep the collections short. Full collections cannot be, so they are very rare."""
-    # The existing objects are permanent. Streams and search indexes add millions of tracked objects, and a collection takes about
-    # 0.25 µs for each. So the young generations are collected after 25,000 net allocations, and the oldest after 22,500,000.
-    gc.collect()
+    # Streams and search indexes add millions of tracked objects, and a collection takes about 0.25 µs for each. So the young
+    # generations are collected after 25,000 net allocations. The oldest, which has the loaded data, is frozen without a visit.
+    gc.collect(1)
     gc.freeze()
     gc.set_threshold(5000, 3, GC_FULL_AFTER_COUNT)
 
