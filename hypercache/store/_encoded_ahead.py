@@ -5,6 +5,7 @@ Writers are not affected. If the key changes before it is sent, the work is disc
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -45,18 +46,19 @@ class EncodedAhead:
         self._key = key
         self._state = _state_of(record)
         self._pieces = encoded_pieces(unchanging(record.held))
-        self._data = bytearray()
+        # Growing would copy it. The encoding is rarely larger than this, and pages that are not written take no memory.
+        self._data = BytesIO(bytes(record.size))
         self._is_complete = False
 
     def step(self) -> bool:
         """Encode about `PIECE_BYTES`. Return False if nothing is left to do."""
         if self._current() is None:
-            self._state, self._pieces, self._data = (), iter(()), bytearray()
+            self._state, self._pieces, self._data = (), iter(()), BytesIO()
             return False
-        end = len(self._data) + PIECE_BYTES
+        end = self._data.tell() + PIECE_BYTES
         for piece in self._pieces:
-            self._data += piece
-            if len(self._data) >= end:
+            self._data.write(piece)
+            if self._data.tell() >= end:
                 return True
         self._is_complete = True
         return False
@@ -64,7 +66,9 @@ class EncodedAhead:
     def record(self) -> EncodedRecord | None:
         """Return the key's current record; None if the encoding is incomplete or outdated."""
         record = self._current() if self._is_complete else None
-        return None if record is None else EncodedRecord(memoryview(self._data), record.size, record.deadline, record.stamp)
+        if record is None:
+            return None
+        return EncodedRecord(memoryview(self._data.getvalue())[: self._data.tell()], record.size, record.deadline, record.stamp)
 
     def _current(self) -> Record | None:
         record = self._store.record(self._key)
