@@ -29,7 +29,7 @@ def swap_in(keyspace: Keyspace, part: Part) -> tuple[Swap, tuple[Side, Side]] | 
     """Like `move_in`, for a swap."""
     name, data = other_store_in(part.message)
     sides, one, other = sides_in(data), _store(keyspace, part.message.store), _store(keyspace, name)
-    if one is None or other is None:
+    if one is None or other is None or part.message.key:
         return None
     swap = one.received_swap(other, part.extension.stamp, (sides[0].outdated, sides[1].outdated))
     return None if swap is None else (swap, sides)

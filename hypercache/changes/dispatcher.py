@@ -222,10 +222,10 @@ class Changes:
             self.plans.clear()
             self._clock.callLater(0, self._dispatch)
 
-    def drain(self) -> None:
+    def drain(self, swapped: Collection[Store] = ()) -> None:
         """Report the changes to the sinks now, without waiting for the end of the iteration.
 
-        While a script is suspended, local changes stay in the journals.
+        While a script is suspended, local changes stay in the journals, except in the stores that are about to be ``swapped``.
         """
         if not self.active or self._closed:
             return
@@ -237,7 +237,7 @@ class Changes:
                 self._reported = True
                 for sink in self._sinks:
                     sink.flushed(store, store.floor)
-            if store.dirty and include_local:
+            if store.dirty and (include_local or store in swapped):
                 self._reported = True
                 self.on_changes(store)
                 whole, deadlines = drain_journal(store)
@@ -285,22 +285,20 @@ class Changes:
         self.schedule_dispatch()
 
     def swap(self, swap: Swap) -> None:
-        """Swap two stores and notify the sinks."""
-        self.drain()
+        """Swap two stores. The sinks that do not repeat the swap get a flush of each store, and its keys."""
+        self.drain(swap.stores)
         sinks = [] if self._closed else [each for each in self._sinks if not each.swapping(swap)]
-        subscribed = [each for each in self._sinks_of(swap) if each in sinks]
         swap.run_silently()
         for store in swap.stores:
             self._floors[store.name] = store.floor
             for sink in sinks:
                 sink.flushed(store, store.floor)
-            readers = [each for each in subscribed if each.needs_swapped_keys and each.wants_changes(store)]
-            keys = dict.fromkeys(store.keys(), Change(0, store.next_stamp(), store.floor)) if readers else {}
-            for sink in readers:
-                if swap.is_local:
-                    sink.changed(store, keys, {})
-                else:
-                    sink.received(store, keys)
+                if sink.needs_swapped_keys and sink in self._sinks_of(swap) and sink.wants_changes(store):
+                    keys = dict.fromkeys(store.keys(), Change(0, store.next_stamp(), store.floor))
+                    if swap.is_local:
+                        sink.changed(store, keys, {})
+                    else:
+                        sink.received(store, keys)
         self.schedule_dispatch()
 
     def _sinks_of(self, change: Move | Swap) -> list[Sink]:

@@ -132,12 +132,14 @@ def received_move(
     store: Store, key: bytes, follows: int, target: Store, new_key: bytes, *, stamp: int, deadline: int
 ) -> Move | None:
     """Return another node's move of a key of this store, or None if it must send the value."""
-    return Move(store, key, follows, target, new_key, stamp, deadline) if _are_relocatable(store, target) else None
+    is_valid = (store, key) != (target, new_key) and _are_relocatable(store, target)
+    return Move(store, key, follows, target, new_key, stamp, deadline) if is_valid else None
 
 
 def received_swap(store: Store, other: Store, floor: int, outdated: tuple[Collection[bytes], Collection[bytes]]) -> Swap | None:
     """Return another node's swap, or None if it must send the records."""
-    return Swap((store, other), floor, outdated) if store is not other and _are_relocatable(store, other) else None
+    is_valid = store is not other and is_swap_floor(floor) and _are_relocatable(store, other)
+    return Swap((store, other), floor, outdated) if is_valid else None
 
 
 def note_move(store: Store, key: bytes, target: Store, new_key: bytes) -> None:
@@ -173,10 +175,11 @@ def exchange(store: Store, other: Store) -> None:
                 each.dirty[key] = 0
 
 
-def outlive(store: Store, floor: int) -> None:
-    """Write the records at or below a floor again, so that the swap from which it comes deletes none of them."""
+def rewrite_above(store: Store, floor: int) -> None:
+    """Give the records of this node's primary slots stamps above a swap's floor and records, so that the swap deletes nothing."""
     store.observe(floor + 1)
-    for key in [key for key in store.keys() if store.table.stamp_of(key) <= floor]:  # noqa: SIM118
+    owned, stamp_of = store.owned, store.table.stamp_of
+    for key in [key for key in store.keys() if stamp_of(key) <= floor and (owned is None or owned[slot_of(key)])]:  # noqa: SIM118
         store.supersede(key, floor + 1)
 
 

@@ -995,7 +995,7 @@ class Store:
     exchange = _relocation.exchange
     received_move = _relocation.received_move
     received_swap = _relocation.received_swap
-    outlive = _relocation.outlive
+    rewrite_above = _relocation.rewrite_above
 
     tags = tagging.tags
     set_tags = tagging.set_tags

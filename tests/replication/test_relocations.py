@@ -8,10 +8,12 @@ import pytest
 
 from hypercache.cluster_state.commands import SetWeight, proposal
 from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.store import Store
 from tests.harness.relocations import DATABASES_COUNT, contents, create, random_command
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import await_in_sync
+from tests.scripting.long_scripts import LONG, Busy
 
 
 class Unsharded(SimulatedCluster):
@@ -204,8 +206,15 @@ def test_swap_that_only_a_member_without_the_stores_has_seen_deletes_nothing():
     cluster.kill(cluster.first)
     cluster.heal()
     cluster.wait(lambda: cluster.primary() != cluster.first)
+    (replica,) = {*cluster.running()} - {cluster.primary(), other}
+    cluster.slow_down(0.2, [other], [cluster.primary()])
     cluster.node(other).control.propose(proposal(SetWeight(cluster.first, 0)))
-    cluster.wait(lambda: other in (cluster.primary(), *cluster.replicas) and not cluster.node(other).sharding.ring.view.pending, 60)
+
+    def has_moved():
+        assert cluster.values(replica) == expected
+        return other in (cluster.primary(), *cluster.replicas) and not cluster.node(replica).sharding.ring.view.pending
+
+    cluster.wait(has_moved, 60)
     assert [cluster.values(each) for each in cluster.running()] == [expected] * 3
 
 
@@ -240,7 +249,8 @@ def test_random_commands_with_slow_and_lost_links_leave_equal_copies(seed):
     assert cluster.primary() == cluster.first
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.deterministic
+@pytest.mark.parametrize("seed", range(4))
 def test_single_failures_neither_lose_nor_duplicate_a_value_that_is_moved_around(seed):
     def all_values(number):
         return sorted(value for some in cluster.values(number) for value in some.values())
@@ -269,3 +279,121 @@ def test_single_failures_neither_lose_nor_duplicate_a_value_that_is_moved_around
         cluster.run(6)
         cluster.assert_equal()
         assert all_values(cluster.primary()) == expected
+
+
+@pytest.mark.parametrize("which", [0, 1])
+def test_swap_that_one_replica_got_in_full_survives_a_failover(monkeypatch, which):
+    cluster = Unsharded()
+    monkeypatch.setattr(UnitFeed, "takes_relocations", False)
+    cluster.partition([cluster.first], [cluster.replicas[which]], one_way=True)
+    cluster.send_commands("SWAPDB 0 1")
+    expected = cluster.values(cluster.first)
+    cluster.kill(cluster.first)
+    cluster.heal()
+    cluster.run(8)
+    assert [cluster.values(each) for each in cluster.running()] == [expected] * 2
+
+
+def test_replica_that_reconnects_does_not_empty_a_lagging_replica():
+    cluster = Unsharded()
+    before = cluster.values(cluster.first)
+    behind, ahead = cluster.replicas
+    cluster.partition([cluster.first], [behind], one_way=True)
+    cluster.send_commands("SWAPDB 0 1")
+    after = cluster.values(cluster.first)
+    cluster.node(ahead).sharding.links.link_to(behind).transport.abortConnection()
+    cluster.run(0.5)
+    assert cluster.values(behind) in (before, after)
+
+
+def test_write_of_a_long_script_before_its_swap_is_replicated():
+    # The checksum omits keys that expire soon.
+    ttl = ",'ex',50"
+    cluster = Unsharded(3, "replication.repair_interval=3600")
+    cluster.send_commands(("EVAL", f"redis.call('set','k','old'{ttl})", 0))
+    server = cluster.node(cluster.first).server
+    server.scheduler.clock = Busy(server.scheduler.clock)
+    server.scripting.seconds = server.scheduler.clock.seconds
+    script = f"redis.call('set','k','new'{ttl}) {LONG} redis.call('swapdb',0,1) return 1"
+    cluster.send_commands(("EVAL", script, 0), seconds=2)
+    assert cluster.writer.replies[-1] == 1
+    assert [cluster.contents(each)[1][b"k"] for each in cluster.replicas] == [cluster.contents(cluster.first)[1][b"k"]] * 2
+
+
+@pytest.mark.deterministic
+def test_lost_swap_deletes_nothing_if_its_node_returns_after_sharding():
+    cluster = Unsharded(4)
+    others = [each for each in cluster.running() if each != cluster.first]
+    cluster.partition([cluster.first], others)
+    cluster.send_commands("SWAPDB 0 1")
+    cluster.kill(cluster.first, durable=True)
+    cluster.heal()
+    cluster.wait(lambda: cluster.primary() != cluster.first)
+    cluster.run(2)
+    cluster.node(others[0]).control.propose(proposal(SetWeight(cluster.first, 0)))
+    cluster.run(15)
+    reply = cluster.send(others[0], "HYPERCACHE.STORE", "SET", "default", "SHARDING", "on")
+    cluster.run(30)
+    assert reply == [b"OK"]
+    assert not cluster.node(others[0]).sharding.ring.committed.of("default").unsharded
+    assert cluster.ask(others[0], "GET", "k") == b"0"
+    cluster.start(cluster.first)
+    cluster.run(10)
+    assert [cluster.ask(others[0], "EXISTS", key) for key in "abk"] == [1] * 3
+
+
+def test_swap_of_other_stores_after_a_rename_is_not_refused():
+    cluster = Unsharded()
+    cluster.send_commands("MULTI", "RENAME a c", "SWAPDB 1 2", "RPUSH c x", "EXEC")
+    cluster.assert_equal()
+    assert cluster.failures() == 0
+
+
+def test_node_gets_in_sync_while_swaps_are_frequent_on_a_slow_link():
+    cluster = Unsharded()
+    down = cluster.replicas[0]
+    cluster.stop(down, durable=True)
+    cluster.send_commands("SET x 1")
+    cluster.slow_down(0.03)
+    cluster.start(down)
+    for step in range(1000):
+        cluster.send_commands("SWAPDB 0 1", seconds=0.02)
+        if step > 50 and down in cluster.node(cluster.first).sharding.ring.committed.live:
+            return
+    pytest.fail("not in sync after 20 s")
+
+
+@pytest.mark.deterministic
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("delay", [0, 0.3, 6])
+@pytest.mark.parametrize("primary_first", [False, True])
+def test_swap_is_whole_after_all_nodes_restart(size, delay, primary_first):
+    cluster = Unsharded(size)
+    before, replicas = cluster.values(cluster.first), cluster.replicas
+    cluster.partition([cluster.first], replicas)
+    cluster.send_commands("SWAPDB 0 1")
+    after = cluster.values(cluster.first)
+    cluster.kill(cluster.first, *replicas, durable=True)
+    cluster.heal()
+    one, two = ([cluster.first], replicas) if primary_first else (replicas, [cluster.first])
+    cluster.start(*one)
+    cluster.run(delay)
+    cluster.start(*two)
+    cluster.run(12)
+    found = [cluster.values(each) for each in cluster.running()]
+    assert found in ([before] * size, [after] * size), [[sorted(db) for db in each] for each in found]
+
+
+@pytest.mark.parametrize("at_primary", [False, True])
+def test_swap_in_a_partition_of_two_nodes_is_whole(at_primary):
+    cluster = Unsharded(2)
+    before, (other,) = cluster.values(cluster.first), cluster.replicas
+    cluster.partition([cluster.first], [other])
+    cluster.run(8)
+    node = cluster.first if at_primary else other
+    assert cluster.client(node).ask("SWAPDB", 0, 1) == b"OK"
+    after = cluster.values(node)
+    cluster.heal()
+    cluster.run(20)
+    found = [cluster.values(each) for each in cluster.running()]
+    assert found in ([before] * 2, [after] * 2), [[{k: v[:1] for k, v in db.items()} for db in each] for each in found]

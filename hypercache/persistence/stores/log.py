@@ -20,7 +20,12 @@ from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
 from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
-from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_RETRY_SECONDS, PERSIST_SYNC_SECONDS
+from hypercache.persistence.stores._limits import (
+    PERSIST_BATCH_BYTES,
+    PERSIST_RELOCATIONS_MAX_BYTES,
+    PERSIST_RETRY_SECONDS,
+    PERSIST_SYNC_SECONDS,
+)
 from hypercache.persistence.stores.records import Batch, batch_of_journals
 from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
 
@@ -143,7 +148,7 @@ class StoreLog(Sink):
         is_unwritten = move.is_journaled or key in source.keys.keys_of(None)
         base = self._acknowledged.of(name, key) if is_unwritten else move.follows
         deltas = [] if base == move.follows else store.operation_log.deltas(key, base, move.follows, merged=True)
-        if deltas is None or source.corrected or target.corrected:
+        if deltas is None or source.corrected or target.corrected or self._head.size > PERSIST_RELOCATIONS_MAX_BYTES:
             return
         self._add_incarnations(self._head, (store, move.target))
         for each in deltas:
@@ -155,6 +160,8 @@ class StoreLog(Sink):
 
     def swapping(self, swap: Swap) -> bool:
         """Begin the next batch with the waiting changes of two stores, and their swap."""
+        if self._head.size > PERSIST_RELOCATIONS_MAX_BYTES:
+            return False
         generation = [self._pending_of(store) for store in swap.stores]
         self._add_incarnations(self._head, swap.stores)
         _add_changes(self._head, generation, {}, self._acknowledged)

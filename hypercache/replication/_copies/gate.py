@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.replication._copies.rule import Role, Verdict, judge
 from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, swap_floors_in, versions_by_store
-from hypercache.slots import flags_of, hash_tag_of, slot_of
+from hypercache.slots import SLOTS, flags_of, hash_tag_of, slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -169,27 +169,32 @@ class CopyGate:
         if self.is_unannounced(link):
             return False
         node_id, report = link.node_id, self._judged(link.node_id)
-        floors = [self._accepts_swap(node_id, report, name, floor) for name, floor in swap_floors_in(changes).items()]
+        floors = [self._screen_swap(node_id, report, name, floor) for name, floor in swap_floors_in(changes).items()]
         if report is None or not all(floors):
             return all(floors)
         by_store = versions_by_store(changes).items()
         accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
         return all(accepted)
 
-    def _accepts_swap(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
-        """Return False if the floor of a swap must be refused. Unlike a flush, a swap can be stale, and then deletes nothing."""
+    def _screen_swap(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
+        """Judge the floor of a swap, and return False if it must be refused. Unlike a flush, a stale swap must delete nothing."""
         store = self._keyspace.by_name(name, create=True)
-        if store is None or floor <= store.floor or merges_all_writes(store) or not self._ring.committed.of(name).unsharded:
+        if store is None or floor <= store.floor or merges_all_writes(store) or not self._copies.stores:
             return True
-        verdict = Verdict.ACCEPT if report is None else self._verdict(node_id, report, name, 0, is_own_write=True)
-        # Only the node that serves a store swaps it, so any other node can only pass on a swap that the failover has lost.
-        is_stale = verdict is Verdict.DISCARD or (verdict is Verdict.ACCEPT and self._serves(name, b""))
-        if verdict is Verdict.ACCEPT and not is_stale:
+        copies = self._copies.of(name)
+        slots = () if copies.placement.view.unsharded else range(SLOTS)
+        slot = next((each for each in slots if copies.table.at(each).role is Role.PRIMARY), 0)
+        verdict = Verdict.ACCEPT if report is None else self._verdict(node_id, report, name, slot, is_own_write=True)
+        serves = self._serves_slot(name, slot)
+        if verdict is Verdict.ACCEPT and serves and has_majority_side(self._state()):
+            # Only the node that serves a store swaps it. So a member in sync has passed on a swap that a failover has lost.
+            verdict = Verdict.DISCARD
+        if verdict is Verdict.ACCEPT:
             return True
-        if verdict is Verdict.REFUSE or self._is_skewed(floor):
+        if verdict is Verdict.REFUSE or (verdict is Verdict.DISCARD and not serves) or self._is_skewed(floor):
             return False
-        if is_stale:
-            store.outlive(floor)
+        if verdict is Verdict.DISCARD:
+            store.rewrite_above(floor)
             self.discarded += 1
             self._warn_once(node_id, name, _DISCARDED)
         # The other replicas refuse the floor until they get it from this node.
@@ -263,11 +268,13 @@ class CopyGate:
         return self._copies.of(name).table.at(slot_of(key)).role is Role.PRIMARY
 
     def _serves(self, name: str, key: bytes) -> bool:
-        """Return True if this node is a key's primary, and has no reason to doubt that."""
+        return self._serves_slot(name, slot_of(key))
+
+    def _serves_slot(self, name: str, slot: int) -> bool:
+        """Return True if this node is a slot's primary, and has no reason to doubt that."""
         self._keyspace.before_advance()
-        return (
-            self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding and self._is_primary(name, key)
-        )
+        is_primary = self._copies.of(name).table.at(slot).role is Role.PRIMARY
+        return self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding and is_primary
 
     def _log_merge(self, node_id: int, name: str, keys: list[bytes]) -> None:
         self.merged += len(keys)

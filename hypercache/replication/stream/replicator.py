@@ -254,7 +254,7 @@ class RingReplicator(Sink):
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
-        peer.feed.send_floors(self._replicated_stores())
+        peer.feed.send_floors(self._floors_for(peer.node_id))
         self.confirm_in_sync(peer.node_id)
         if not same or peer.feed.overflowed:
             self.on_sync_needed(peer.node_id, same)
@@ -415,26 +415,30 @@ class RingReplicator(Sink):
         if own:
             self.evict_for(node_id, name, (own + 1) // 2)
 
-    def send_floors(self, node_id: int) -> None:
-        """Send a member the floors that it has not acknowledged yet."""
+    def send_floors(self, node_id: int, *, with_all_keys: bool = False) -> None:
+        """Send a member the floors that it has not acknowledged yet. ``with_all_keys``: it also gets every key that it lacks."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.feed.extended:
-            peer.feed.send_floors(self._replicated_stores())
+            peer.feed.send_floors(self._floors_for(node_id, with_all_keys=with_all_keys))
             self.poke()
 
-    def owes_swap_floor(self, node_id: int) -> bool:
-        """Return whether a member has yet to acknowledge the floor of a swap."""
-        floors = self._peers[node_id].feed.floors.acknowledged if node_id in self._peers else {}
-        return any(is_swap_floor(each.floor) and floors.get(name) != each.floor for name, each in self._replicated_stores().items())
+    def swap_floors_for(self, node_id: int) -> dict[str, int]:
+        """Return the floors of swaps among those that `send_floors` sends, by store."""
+        return {name: store.floor for name, store in self._floors_for(node_id).items() if is_swap_floor(store.floor)}
 
-    def _replicated_stores(self) -> dict[str, Store]:
-        """Return the stores whose floors are replicated. Quorum stores have none, and that of a swap goes with its records."""
-        return {
-            name: store
-            for name, store in self._keyspace.stores.items()
-            if store.level != QUORUM
-            and (not is_swap_floor(store.floor) or self.ring.view.of(name).slots_of(self.replicas_of(store)))
-        }
+    def _floors_for(self, node_id: int, *, with_all_keys: bool = False) -> dict[str, Store]:
+        """Return the stores whose floors a member gets. Quorum stores have none.
+
+        Without the records above it, the floor of a swap would empty a replica. So only replicas send it, to or from the primary.
+        """
+
+        def may_send_swap(store: Store) -> bool:
+            view, count = self.ring.view.of(store.name), self.replicas_of(store)
+            has_primary = not view.unsharded or view.primaries_by(count)[0] in (view.own_id, node_id)
+            return bool(view.slots_of(count)) and (has_primary or with_all_keys)
+
+        stores = (each for each in self._keyspace.stores.values() if each.level != QUORUM)
+        return {each.name: each for each in stores if not is_swap_floor(each.floor) or may_send_swap(each)}
 
     # Changes
 

@@ -164,6 +164,7 @@ class UnitFeed(Feed):
             Side(store.floor, swap.checksum(store, store.floor, keys, total(store)), keys)
             for store, keys in zip(swap.stores, outdated, strict=True)
         ]
+        self._forget_placed(self._relocations)
         if self._relocations.add_swap(swap, sides) > self.framer.max_frame // 2:
             self.swap_in_full(swap, swap.stores)
             return
@@ -184,14 +185,18 @@ class UnitFeed(Feed):
     def drop_relocations(self, *earlier: Relocations) -> None:
         """Send the keys in place of the queued relocations, and of those of failed units."""
         dropped, self._relocations = (*earlier, self._relocations), Relocations()
-        for name, key in [placed for each in dropped for placed in each.placed]:
-            self.writer.versions.forget(name, key)
+        for each in dropped:
+            self._forget_placed(each)
         swapped = {store for each in dropped for store in each.swapped if self._stores.get(store.name) is store}
         for store in sorted(swapped, key=lambda each: each.name):
             self.floors.add([store.name])
             # After an overflow, anti-entropy sends the keys.
             if not self.overflowed:
                 self._queue(store.name, dict.fromkeys(store.keys(), COPIED), None, discount=True)
+
+    def _forget_placed(self, relocations: Relocations) -> None:
+        for name, key in relocations.placed:
+            self.writer.versions.forget(name, key)
 
     def resend(self, store: str, keys: Collection[bytes]) -> None:
         """Queue the full records of keys, whatever the member has acknowledged."""

@@ -311,7 +311,7 @@ class Failover:
         feed = replicator.peers[peer].feed
         if peer not in failed.supplied:
             failed.supplied.add(peer)
-            replicator.send_floors(peer)
+            replicator.send_floors(peer, with_all_keys=True)
             for name, keys in failed.backlog.keys_after(position).items():
                 store = self._keyspace.stores.get(name)
                 if store is not None:

@@ -28,7 +28,7 @@ from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, PulledSlot, SlotDigest, SlotPull, SlotPullResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
@@ -118,16 +118,23 @@ class SyncJob:
     # Internals
 
     def _begin(self) -> None:
-        self._anti_entropy.replicator.send_floors(self.node_id)
-        # Deferred, so that the caller has the job object before it can finish.
-        self._timer = self._anti_entropy.clock.callLater(0, self._await_floors)
-
-    def _await_floors(self) -> None:
-        """Begin once the member has judged this node's swaps. Below the floor of a stale one, this node would take no records."""
         replicator = self._anti_entropy.replicator
-        if replicator.link_to(self.node_id) is not None and replicator.owes_swap_floor(self.node_id):
+        replicator.send_floors(self.node_id)
+        # Deferred, so that the caller has the job object before it can finish.
+        self._timer = self._anti_entropy.clock.callLater(0, self._await_floors, replicator.swap_floors_for(self.node_id))
+
+    def _await_floors(self, floors: Mapping[str, int]) -> None:
+        """Begin once the member has acknowledged the floors of this node's swaps.
+
+        If a swap was stale, the member has then rewritten its records above that floor. This node would have ignored the old ones.
+        """
+        replicator = self._anti_entropy.replicator
+        peer = replicator.peers.get(self.node_id)
+        acknowledged = floors if peer is None or peer.link is None else peer.feed.floors.acknowledged
+        current = replicator.swap_floors_for(self.node_id)
+        if any(acknowledged.get(name, 0) < min(floor, current.get(name, 0)) for name, floor in floors.items()):
             replicator.send_floors(self.node_id)
-            self._timer = self._anti_entropy.clock.callLater(HANDOVER_RETRY_SECONDS, self._await_floors)
+            self._timer = self._anti_entropy.clock.callLater(HANDOVER_RETRY_SECONDS, self._await_floors, floors)
         else:
             self._advance()
 
