@@ -185,9 +185,10 @@ class CopyGate:
         slots = () if copies.placement.view.unsharded else range(SLOTS)
         slot = next((each for each in slots if copies.table.at(each).role is Role.PRIMARY), 0)
         verdict = Verdict.ACCEPT if report is None else self._verdict(node_id, report, name, slot, is_own_write=True)
-        serves = self._serves_slot(name, slot)
-        if verdict is Verdict.ACCEPT and serves and has_majority_side(self._state()):
-            # Only the node that serves a store swaps it. So a member in sync has passed on a swap that a failover has lost.
+        serves, view, count = self._serves_slot(name, slot), copies.placement.view, copies.placement.count
+        is_planned = node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
+        if verdict is Verdict.ACCEPT and ((is_planned and view.unsharded) or (serves and has_majority_side(self._state()))):
+            # Only the node that serves a store swaps it. So this member has passed on a swap that a failover has lost.
             verdict = Verdict.DISCARD
         if verdict is Verdict.ACCEPT:
             return True
