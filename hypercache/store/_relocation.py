@@ -49,7 +49,7 @@ class Move(msgspec.Struct, frozen=True):
         source, target = self.source, self.target
         value = source.table.get(self.key)
         if target is not source:
-            value = source.unshared(self.key, value)
+            target.share_snapshots_of(source)
         target.observe(self.stamp)
         # A value that has expired is stored too, because a new deadline may follow.
         target.table.put(self.new_key, with_tags(value, source.table.tags(self.key)), self.deadline, self.stamp)
@@ -203,8 +203,8 @@ def _announce(move: Move) -> None:
 def _exchange_records(store: Store, other: Store) -> None:
     for snapshot in (*store.open_snapshots(), *other.open_snapshots()):
         snapshot.detach()
-    store._snapshots.include(other._snapshots)
-    other._snapshots.include(store._snapshots)
+    store.share_snapshots_of(other)
+    other.share_snapshots_of(store)
     store.table.exchange(other.table)
     store._due, other._due = other._due, store._due
     store._digests, other._digests = other._digests, store._digests

@@ -919,6 +919,10 @@ class Store:
             self._snapshots.add(frozen, reads_versions=reads_versions)
         return frozen
 
+    def share_snapshots_of(self, other: Store) -> None:
+        """Protect the values in another store's snapshots from this store's writers, before some of them move here."""
+        self._snapshots.include(other._snapshots)
+
     open_snapshot = rdb_snapshot.open_snapshot
     open_snapshots = rdb_snapshot.open_snapshots
     prepare_freeze = rdb_snapshot.prepare_freeze

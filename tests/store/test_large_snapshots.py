@@ -177,8 +177,10 @@ def test_backup_has_the_state_at_its_start_after_the_value_has_moved(kind: str, 
     store = client.session.store
     expected, backup = content(store), store.open_snapshot(ALL, store.now_ms)
     pages = [backup.read(300)[1]]
+    moved = store.get(b"k")
     assert not client.run(*event.split()).startswith(b"-")
     client.run("SELECT", 1)
+    assert client.session.store.get(b"k") is moved
     while not backup.is_finished:
         write(client, kind, rng)
         pages.append(backup.read(len(expected) // 20)[1])

@@ -165,8 +165,7 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
     value = store.stored(source)
     assert value is not None
     if target_store is not store:
-        # The other store does not know of this one's snapshots.
-        value = store.unshared(source, value)
+        target_store.share_snapshots_of(store)
     put_new_key(target_store, target, with_tags(value, store.tags(source)), store.deadline(source) or 0)
     if target_store is store:
         store.hand_over_tags(source, target)
