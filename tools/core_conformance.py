@@ -86,7 +86,7 @@ if TYPE_CHECKING:
     from hypercache.store.operation_log import OperationLog
     from hypercache.store.store import Store
     from hypercache.store.tombstones import Tombstones
-    from hypercache.values._versions import IndexVersion
+    from hypercache.values._versions import IndexVersion, ScoreVersion
     from hypercache.values.encoding_limits import Packing
     from hypercache.values.tags import Tagged
     from hypercache.waiters import Waiters
@@ -99,6 +99,7 @@ if TYPE_CHECKING:
     clock: list[contracts.ClockLike] = [cast("EpollReactor", ...)]
     packing: list[contracts.PackingLike] = [cast("Packing", ...)]
     version: list[contracts.VersionLike] = [cast("IndexVersion", ...)]
+    score_version: list[contracts.ScoreVersionLike] = [cast("ScoreVersion", ...)]
     tombstones: list[contracts.TombstonesLike] = [cast("Tombstones", ...)]
     missing_keys: list[contracts.MissingKeysLike] = [cast("MissingKeys", ...)]
     fill_leases: list[contracts.FillLeasesLike] = [cast("FillLeases", ...)]

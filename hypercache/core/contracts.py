@@ -51,6 +51,12 @@ class VersionLike(Protocol):
     def save(self, value: Any, index: int, /) -> None: ...
 
 
+class ScoreVersionLike(Protocol):
+    """`hypercache.values._versions.ScoreVersion`."""
+
+    def save_member(self, value: Any, member: bytes, removes: bool, /) -> None: ...
+
+
 class ClockLike(Protocol):
     """The reactor, or a test clock."""
 

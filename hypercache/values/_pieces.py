@@ -1,7 +1,4 @@
-"""Serializes a large value in pieces. Joined, they are what `hypercache.values.encoded` returns.
-
-The one exception is the order of a compiled sorted set's members, which the decoders ignore.
-"""
+"""Serializes a large value in pieces. Joined, they are what `hypercache.values.encoded` returns."""
 
 from __future__ import annotations
 

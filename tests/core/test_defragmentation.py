@@ -201,6 +201,14 @@ def test_a_snapshot_reads_moved_records_once() -> None:
     assert sorted(rows + take_all(snapshot)) == expected
 
 
+def test_chunks_that_a_copy_shares_are_not_moved() -> None:
+    table = thinned(lambda _: collection(List, 200), 600)
+    copies = [(value.copied(), encoded(value)) for value in (table.get(b"%d" % number) for number in range(0, 600, 20))]
+    assert defragment(table).key_hits
+    fill(table, 600, collection(List, 150))
+    assert all(encoded(copy) == expected for copy, expected in copies)
+
+
 @pytest.mark.parametrize("kind", COLLECTIONS)
 def test_a_collection_may_change_between_steps(kind: type) -> None:
     rng, table = random.Random(1), new_table("compiled")

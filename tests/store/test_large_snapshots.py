@@ -22,7 +22,6 @@ from hypercache.values import Encoded, _pieces, _rdb_pieces, _versions, decoded,
 from hypercache.values._pieces import encoded_pieces, is_plain_string
 from hypercache.values._versions import LargeValue, large_value
 from hypercache.values.rdb_modules import NO_CONVERTERS
-from hypercache.values.sorted_sets import SortedSet
 from hypercache.values.tags import pack_tags, with_tags, without_tags
 from tests.changes.pipes import replay
 from tests.core.test_deltas import drawn
@@ -91,11 +90,8 @@ def content(store: Store, key: bytes = b"k") -> bytes:
 
 
 def joined(large: LargeValue, pieces: Any = None) -> bytes:
-    """Return what `encoded` would, with a sorted set in order."""
     data = b"".join(encoded_pieces(large) if pieces is None else pieces)
-    if is_plain_string(large):
-        return data
-    return encoded(decoded(Encoded(data))) if large.version.kind.values is SortedSet else Encoded(data)
+    return data if is_plain_string(large) else Encoded(data)
 
 
 def only_value(frozen: Any) -> LargeValue:
@@ -118,8 +114,6 @@ def test_pieces_are_small_and_join_to_the_whole_encoding(kind: str, tags: bytes)
     assert max(map(len, pieces)) < len(content(store)) / 2
     second = store.freeze(reads_versions=True)
     data = b"".join(encode_large(only_value(second)))
-    if kind == "sorted set":
-        data = b"".join(rdb.encode_value(rdb.restore(rdb.with_footer([data], lambda _: 0))))
     assert data == b"".join(rdb.encode_value(value))
 
 
@@ -151,6 +145,23 @@ def test_overlapping_snapshots_keep_their_instants_during_random_writes(kind: st
         large, rest, pieces = state or (large := large_value(value, frozen), encoded_pieces(large), [])
         assert joined(large, [*pieces, *rest]) == expected
     assert kind == "set" or content(store) == content(model.session.store)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_sorted_set_keeps_its_order_whatever_is_rewritten_or_removed(seed: int) -> None:
+    client, rng = create("sorted set"), random.Random(seed)
+    store = client.session.store
+    expected, frozen = content(store), store.freeze(reads_versions=True)
+    pieces = []
+    for piece in encoded_pieces(only_value(frozen)):
+        pieces.append(piece)
+        # The member N has the score N - 1. Most get that again.
+        members = range(first := rng.randrange(1, 900, 2), first + rng.choice((2, 20, 200)), 2)
+        if rng.random() < 0.4:
+            client.run("ZREM", "k", *members)
+        else:
+            client.run("ZADD", "k", *(word for each in members for word in (rng.choice((each - 1, each - 1, 500, "-inf")), each)))
+    assert b"".join(pieces) == expected
 
 
 @KINDS

@@ -77,14 +77,14 @@ cdef class LargeSortedSet:
         """Set a member's score."""
         cdef Argument string
         view_bytes(member, &string)
-        save_for_versions(self, self.versions, &self.entries, &string, False)
+        self.before_change(member, False)
         put_score(self, &string, score)
 
     def discard(self, bytes member not None):
         """Remove a member. Return whether it existed."""
         cdef Argument string
         view_bytes(member, &string)
-        save_for_versions(self, self.versions, &self.entries, &string, True)
+        self.before_change(member, True)
         return drop_scored(self, &string)
 
     def rank(self, bytes member not None):
@@ -115,14 +115,25 @@ cdef class LargeSortedSet:
         # Appending a zero byte gives the next string in order.
         return bisect_left(self.order, member + b"\0" if with_it else member, key=itemgetter(1))
 
-    def rows(self, uint32_t begin, uint32_t end):
-        """Return the members and scores in a range of indexes, as one flat list."""
+    def rows(self, int64_t begin, int64_t end):
+        """Return the members and scores in a range of ranks, as one flat list."""
         cdef list found = []
-        cdef uint32_t index
-        for index in range(begin, min(end, self.entries.count)):
-            found.append(member_bytes(self.entries.ptr[index]))
-            found.append(entry_score(self.entries.ptr[index]))
+        cdef ScorePosition spot
+        cdef ScoreItem* each
+        cdef int64_t _
+        if 0 <= begin < self.ranks.total:
+            spot = position_of_rank(&self.ranks, begin)
+            for _ in range(begin, min(end, self.ranks.total)):
+                each = next_item(&self.ranks, &spot)
+                found.append(member_bytes(each.row))
+                found.append(each.score)
         return found
+
+    def rank_after(self, double score, bytes member not None):
+        """Return the number of elements that sort before a score and member, or equal them."""
+        if not self.ranks.total:
+            return 0
+        return rank_of_position(&self.ranks, seek_score(&self.ranks, score, PyBytes_AS_STRING(member), len(member), True))
 
     def copied(self):
         """Return a copy."""
@@ -159,6 +170,13 @@ cdef class LargeSortedSet:
         """Free up to this many members, leaving the set unusable. Return whether any remain."""
         score_index_free(&self.ranks)
         return dict_free_some(&self.entries, most)
+
+    cdef int before_change(self, bytes member, bint removes) except -1:
+        """Pass a member that is about to be set or removed to each `hypercache.values._versions.ScoreVersion`."""
+        if self.versions:
+            for version in list(self.versions.values()):
+                version.save_member(self, member, removes)
+        return 0
 
     cdef Ranked ranked(self) noexcept:
         cdef Ranked ranked
