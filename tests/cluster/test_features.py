@@ -20,7 +20,7 @@ from tests.resp.exchange import EngineClient
 
 FIRST_RELEASE = int(Capability.STAMPS | Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING)
 # These clusters have committed no level.
-BY_LEVEL = {"METADATA", "BACKUPS", "SPLICES", "EXTERNAL_REPLICAS", "REMOTES", "IMPORT_GUARDS", "STREAM_NUMBERS"}
+BY_LEVEL = {"METADATA", "BACKUPS", "SPLICES", "EXTERNAL_REPLICAS", "REMOTES", "IMPORT_GUARDS", "RELOCATIONS", "STREAM_NUMBERS"}
 REFUSED = b"-ERR data types other than strings are not supported by cluster member old (2); finish the upgrade first\r\n"
 
 
@@ -60,7 +60,7 @@ def test_old_members_disable_the_features_of_their_node_type(member: Member, exp
 def test_a_missing_backup_feature_keeps_commands_compiled() -> None:
     server = EngineClient().server
     server.core = SimpleNamespace()
-    for feature in ("BACKUPS", "SPLICES", "METADATA", "EXTERNAL_REPLICAS", "STREAM_NUMBERS", "TYPES"):
+    for feature in ("BACKUPS", "SPLICES", "METADATA", "EXTERNAL_REPLICAS", "RELOCATIONS", "STREAM_NUMBERS", "TYPES"):
         server.set_unsupported({feature: "ERR too new"})
         assert server.core.lacks_features is (feature == "TYPES")
 
