@@ -230,6 +230,8 @@ class CopiedStore:
             if query := slots.next_query(store, self._placement.unserved(self.name, slots.assigned), may_list=may_list):
                 section.query, sent.queried = query
             self._slots_changed()
+        # While slots are held back, even the changes of the others may be half a transaction.
+        sent.is_partial = sent.is_partial or (self._is_partial and bool(slots.syncing))
         if store is not None and sent.keys:
             self.encoder.encode(store, sent.keys, section)
             self.sent_bytes += sum(map(len, section.batches)) + sum(len(each.data) for each in section.large)
@@ -278,7 +280,7 @@ class CopiedStore:
         sent.since, sent.copied = self._syncing_since, sent.copied | copied
         slots.stream(slots.ready & ~with_keys | copied)
         self._is_partial = self.is_whole and bool(slots.syncing)
-        sent.is_partial = sent.is_partial or is_split or self._is_partial
+        sent.is_partial = is_split or self._is_partial
         self._pass_floor(sent.keys)
 
     def _pass_floor(self, keys: Iterable[bytes]) -> None:
