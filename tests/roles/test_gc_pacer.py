@@ -62,4 +62,7 @@ def test_old_objects_are_collected_only_if_the_process_is_much_larger_than_its_d
         paced.tick()
     del cycle
     kept = [[] for _ in range(50_000)]
-    assert (reference() is None, len(kept)) == (is_collected, 50_000)
+    assert (reference() is None, len(kept)) == (False, 50_000)
+    for _ in range(10):
+        paced.tick()
+    assert (reference() is None) == is_collected

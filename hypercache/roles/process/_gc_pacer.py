@@ -35,17 +35,17 @@ class GcPacer:
         self._used_bytes = used_bytes
         self._excess_bytes = excess_bytes
         self._young_seconds = 0.0  # of the latest collection of generation 1, and of those of generation 0 since
-        self._checked_count = 0  # the collector's count of generation 2 at the last check of the memory
 
     def tick(self) -> None:
-        """Collect the young objects, and allow a full collection only if it could free much. Call this periodically."""
+        """Collect the young objects, and all objects only if that could free much. Call this periodically."""
         if not gc.isenabled():
             return
         began, generation = self._timer(), int(self._young_seconds >= GC_YOUNG_SECONDS)
         gc.collect(generation)
         # After a slow collection of generation 1, the next tick has one too, so that no object is visited twice.
         self._young_seconds = self._timer() - began + (0 if generation else self._young_seconds)
-        if (count := gc.get_count()[2]) != self._checked_count:
-            self._checked_count = count
+        gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
+        if generation and gc.get_count()[2] >= GC_FULL_AFTER_COUNT:
             limit = max(GC_FULL_EXCESS_MIN_BYTES, self._used_bytes() * GC_FULL_EXCESS_PERCENT // 100)
-            gc.set_threshold(*gc.get_threshold()[:2], GC_FULL_AFTER_COUNT if self._excess_bytes() > limit else _NEVER)
+            if self._excess_bytes() > limit:
+                gc.collect()
