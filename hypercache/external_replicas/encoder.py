@@ -161,7 +161,7 @@ class RedisEncoder:
         yield rdb.encode_length(large.version.count)
         for rows in large.batches():
             commands = self._ttl_commands(key, zip(rows[::3], rows[2::3], strict=True))
-            self._after_snapshot[store.name].append(b"".join(map(encoded_command, commands)))
+            self._after_snapshot[store.name] += map(encoded_command, commands)
             del rows[2::3]
             yield encode_items(rows)
 

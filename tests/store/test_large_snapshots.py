@@ -21,6 +21,7 @@ from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import Encoded, _pieces, _rdb_pieces, _versions, decoded, encoded, rdb, type_of
 from hypercache.values._pieces import encoded_pieces, is_plain_string
 from hypercache.values._versions import LargeValue, large_value
+from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.rdb_modules import NO_CONVERTERS
 from hypercache.values.tags import pack_tags, with_tags, without_tags
 from tests.changes.pipes import replay
@@ -340,3 +341,15 @@ def test_a_value_that_only_a_snapshot_has_is_freed_in_steps(is_read: bool) -> No
         assert len(frozen.take()) == 1
     del frozen
     assert sum(iter(store.release_one, False)) >= 5
+
+
+def test_field_ttls_after_a_full_copy_come_in_limited_transactions() -> None:
+    client = EngineClient()
+    client.run("PING")
+    store, fields = client.session.store, [b"%d" % n for n in range(5000)]
+    store.put(b"k", ExpiringHash(zip(fields, fields, strict=True), {each: store.now_ms + 10**9 + int(each) for each in fields}))
+    encoder = RedisEncoder(frozenset((COMMANDS, FIELD_TTLS)), NO_CONVERTERS)
+    entries = encoder.snapshot(store, b"\1" * SLOTS)
+    while not entries.is_finished:
+        entries.read(1 << 20)
+    assert max(data.count(b"HPEXPIREAT") for _, data in encoder.after_snapshots()) <= 1024

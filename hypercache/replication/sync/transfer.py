@@ -118,7 +118,8 @@ class RecordTransfer:
             self._advance()
             return ANTI_ENTROPY_SLICE_COUNT
         max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
-        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes, is_slow_to_encode)
+        is_slow = (lambda _: False) if self._urgent else is_slow_to_encode
+        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes, is_slow)
         if large:
             self._backfill(large)
         if records and not self._over:
