@@ -13,7 +13,8 @@ If no replica of a slot is in sync, any of them may hold the only copy of a key.
 old primary, so that an empty node does not answer for keys that another node holds.
 
 The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node. If the
-old primary responds and is in sync, the cause is here, such as full memory. This node then steps down instead.
+old primary responds and is in sync, the cause is here, such as full memory. This node then steps down instead. So does a
+torn node, which may have half a transaction: the old primary's failover then chooses a replica.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
@@ -283,7 +284,10 @@ class Handover:
         if job is not None and (job.pulled not in (0, pulled) or (job.is_pulling and self._anti_entropy.records != records)):
             self._start_timer(source, job.pulled)
             return
-        if link is not None and link.silence(self._clock.seconds()) < HANDOVER_MAX_SECONDS / 2 and self._can_return_to(source):
+        responds = link is not None and link.silence(self._clock.seconds()) < HANDOVER_MAX_SECONDS / 2
+        # A torn node tries once: without contact to the leader, it cannot step down.
+        is_torn = not self._failover.has_complete_units(source) and source not in self._overdue
+        if (responds or is_torn) and self._can_return_to(source):
             _log.warn("this node cannot take over the slots of node {id}, which is in sync; it steps down", id=source)
             self._overdue.add(source)
             self._start_timer(source, pulled)

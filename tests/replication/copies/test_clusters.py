@@ -15,6 +15,7 @@ from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role
 from hypercache.replication._copies.table import ALL_SLOTS
 from hypercache.replication.sync.anti_entropy import AntiEntropy
+from hypercache.replication.sync.handover import Handover
 from hypercache.slots import slot_of, slots_in
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
@@ -507,3 +508,22 @@ def test_a_node_that_cannot_complete_a_handover_steps_down(sharding):
     assert not cluster.state.members[number].may_be_primary
     assert cluster.ask(other, "GET", "k") == b"confirmed" * 100
     assert not merged
+
+
+@pytest.mark.medium
+def test_torn_node_tries_to_step_down_before_it_takes_over_from_a_silent_primary(monkeypatch):
+    cluster = SimulatedCluster(3, "cluster.sharding=off", "cluster.relay=false")
+    first = cluster.primary()
+    cluster.stop(first, durable=True)
+    second = cluster.primary()
+    respond = Handover._on_response
+    monkeypatch.setattr(Handover, "_on_response", lambda *args: None if args[1] == second else respond(*args))
+    cluster.start(first)
+    cluster.wait(lambda: cluster.primary() == first)
+    cluster.partition([second], [first], one_way=True)
+    cluster.run(0.1)
+    cluster.node(first).sharding.replication.inbound.by_node[second].torn = True
+    cluster.run(4)
+    assert (cluster.serving(), cluster.node(first).sharding.is_fit()) == ([], False)
+    # The silent node is the leader.
+    cluster.wait(lambda: cluster.serving() == [first], 4)
