@@ -23,6 +23,7 @@ from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames
 from hypercache.resp.execution.batch import batch_request
 from hypercache.resp.replies import OK
+from hypercache.slots import SLOTS
 from hypercache.store import Store
 from tests.raft_stores.raft_log import NODE_ID, make_machine
 from tests.resp.exchange import NOW_MS, EngineClient
@@ -480,7 +481,7 @@ def test_an_open_backup_is_scanned_in_steps_before_a_snapshot() -> None:
     replicas.run(("mset", *range(20_000)))
     stores = replicas.machines[0].stores
     assert stores.prepare_freeze()
-    backup = replicas.store().open_snapshot(b"\1" * 16384, replicas.now_ms)
+    backup = replicas.store().open_snapshot(b"\1" * SLOTS, replicas.now_ms)
     assert len(list(iter(stores.prepare_freeze, True))) >= 3
     assert not backup.detach_step()
 

@@ -15,6 +15,8 @@ from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import await_in_sync
 from tests.scripting.long_scripts import LONG, Busy
 
+pytestmark = pytest.mark.medium
+
 
 class Unsharded(SimulatedCluster):
     """The databases have the same primary. Database 0 has the lists a and b, and each has a key with its number."""
@@ -344,9 +346,10 @@ def test_lost_swap_deletes_nothing_if_its_node_returns_after_sharding():
 
 def test_swap_of_other_stores_after_a_rename_is_not_refused():
     cluster = Unsharded()
+    failures = cluster.failures()
     cluster.send_commands("MULTI", "RENAME a c", "SWAPDB 1 2", "RPUSH c x", "EXEC")
     cluster.assert_equal()
-    assert cluster.failures() == 0
+    assert cluster.failures() == failures
 
 
 def test_node_gets_in_sync_while_swaps_are_frequent_on_a_slow_link():

@@ -96,6 +96,7 @@ def test_snapshot_that_is_being_written_keeps_the_stamps_from_before_a_swap():
     assert min(stamp for *_, stamp in contents(node.keyspace)[1].values()) > node.store.floor
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_snapshots_and_slow_disks_are_recovered_exactly(seed):
     rng = random.Random(seed)
