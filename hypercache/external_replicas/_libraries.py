@@ -21,7 +21,6 @@ class CheckedLibraries:
 
     Args:
         replica: its name, for the log.
-        on_checked: called when `codes` has been replaced.
 
     Attributes:
         codes: the code of the libraries that passed the last check, by name.
@@ -29,9 +28,7 @@ class CheckedLibraries:
         checking_since: when the running check began; None if there is none.
     """
 
-    def __init__(
-        self, check: LibraryCheck, now: Callable[[], float], reactor: IReactor | None, replica: str, on_checked: Callable[[], None]
-    ) -> None:
+    def __init__(self, check: LibraryCheck, now: Callable[[], float], reactor: IReactor | None, replica: str) -> None:
         self.codes: dict[str, bytes] = {}
         self.errors: dict[str, str] = {}
         self.checking_since: float | None = None
@@ -39,19 +36,21 @@ class CheckedLibraries:
         self._now = now
         self._reactor = reactor
         self._replica = replica
-        self._on_checked = on_checked
         self._known: Mapping[str, Library] | None = None
 
-    def update(self, libraries: Mapping[str, Library]) -> None:
-        """Check the libraries if they have been replaced. During a check this does nothing, so call it periodically."""
+    def update(self, libraries: Mapping[str, Library], on_checked: Callable[[], None]) -> None:
+        """Check the libraries if they have been replaced, and call ``on_checked`` with the new `codes` in place.
+
+        During a check this does nothing, so call it periodically.
+        """
         if libraries is self._known or self.checking_since is not None:
             return
         self._known, self.checking_since = libraries, self._now()
         codes = {name: each.code for name, each in libraries.items()}
         if codes and (reactor := self._reactor) is not None:
-            reactor.callInThread(lambda: reactor.callFromThread(self._finish, codes, self._errors_of(codes)))
+            reactor.callInThread(lambda: reactor.callFromThread(self._finish, codes, self._errors_of(codes), on_checked))
         else:
-            self._finish(codes, self._errors_of(codes))
+            self._finish(codes, self._errors_of(codes), on_checked)
 
     def _errors_of(self, codes: dict[str, bytes]) -> dict[str, str]:
         try:
@@ -59,7 +58,7 @@ class CheckedLibraries:
         except Exception as cause:  # noqa: BLE001 - the replica must not wait forever
             return dict.fromkeys(codes, f"the trial in Lua 5.1 failed: {cause!r}")
 
-    def _finish(self, codes: dict[str, bytes], errors: dict[str, str]) -> None:
+    def _finish(self, codes: dict[str, bytes], errors: dict[str, str], on_checked: Callable[[], None]) -> None:
         for name, reason in sorted(errors.items() - self.errors.items()):
             _log.warn(
                 "replica {name} does not get library {library}, which it may fail to load: {reason}",
@@ -69,4 +68,4 @@ class CheckedLibraries:
             )
         self.codes = {name: code for name, code in codes.items() if name not in errors}
         self.errors, self.checking_since = errors, None
-        self._on_checked()
+        on_checked()

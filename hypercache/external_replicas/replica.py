@@ -97,7 +97,7 @@ class Replica(OutputProducer):
         self._on_copy = on_copy
         self._lineage, self._databases = source.lineage, source.databases()
         check = LibraryCheck(_dialect_of(handshake, is_tool=not replication_id and not handshake.port))
-        self._libraries = CheckedLibraries(check, now, reactor, self.name, self._on_libraries_checked)
+        self._libraries = CheckedLibraries(check, now, reactor, self.name)
         self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, {}, settings.resp.replica_backlog)
         self._subscriber: Subscriber | None = None
@@ -300,7 +300,7 @@ class Replica(OutputProducer):
 
     def _update_libraries(self) -> None:
         if self.handshake.has_functions:
-            self._libraries.update(self._source.libraries)
+            self._libraries.update(self._source.libraries, self._on_libraries_checked)
 
     def _on_libraries_checked(self) -> None:
         if self.phase is Phase.CHECKING:
