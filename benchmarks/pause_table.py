@@ -210,7 +210,8 @@ WORKS: Final = {
     "backup": Work(lambda system, _: system.back_up()),
     "backup-snapshot": Work(lambda system, _: system.back_up(system.save)),
     "repair": Work(lambda system, _: system.repair(), nodes_min=2, has_peer=False),
-    "replica": Work(lambda system, _: system.copy_to_replica()),
+    # The node keeps the stream for a replica that has gone.
+    "replica": Work(lambda system, _: system.copy_to_replica(), changes_servers=True),
     "standby-copy": Work(lambda system, _: system.copy_to_standby()),
     "peer-restart": Work(lambda system, _: system.restart_replica(), nodes_min=2),
     "indexing": Work(_index, applies=lambda data: KINDS[data.kind].schema, has_peer=False),
