@@ -6,9 +6,7 @@ docs/internals/replication.md describes the fallbacks.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
-
-import msgspec
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from hypercache.levels import ASYNC
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
@@ -27,7 +25,7 @@ _SHORT_LIVED_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 _U64_MASK: Final = (1 << 64) - 1
 
 
-class Move(msgspec.Struct, frozen=True):
+class Move(NamedTuple):
     """The record of ``key`` at the stamp ``follows`` has become that of ``new_key``, with a new stamp and a deadline."""
 
     source: Store
@@ -63,7 +61,7 @@ class Move(msgspec.Struct, frozen=True):
                 store.received[key] = 0
 
 
-class Swap(msgspec.Struct, frozen=True):
+class Swap(NamedTuple):
     """Two stores exchange their records. Both get ``floor``, and each record gets the next clock value and keeps its origin."""
 
     stores: tuple[Store, Store]

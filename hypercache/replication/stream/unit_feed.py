@@ -14,8 +14,6 @@ from collections import deque
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
-from msgspec.structs import replace
-
 from hypercache.changes._relocation_codec import Side
 from hypercache.changes.message_builder import EncodedRequest
 from hypercache.changes.outbox import COPIED, Change
@@ -168,7 +166,7 @@ class UnitFeed(Feed):
         if self._relocations.add_swap(swap, sides) > self.framer.max_frame // 2:
             self.swap_in_full(swap, swap.stores)
             return
-        self.writer.versions.follow_swap(replace(swap, outdated=(one, other)))
+        self.writer.versions.follow_swap(swap._replace(outdated=(one, other)))
         for store in swap.stores:
             self.flushed(store.name)
         for store, keys in zip(swap.stores, outdated, strict=True):
