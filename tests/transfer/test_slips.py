@@ -371,6 +371,8 @@ def test_server_follows_again_unless_it_was_written_after_the_rollback(source, p
     wait_until(lambda: "state=disconnected" in info(port, "replication")["external_replica0"])
     if is_written:
         run(source, "SET late 1")
+        # Until its next tick has recorded the follower, the node refuses for another reason.
+        wait_until(lambda: "another replication id" not in refusal_of(source, port))
         assert_refused(source, port, "after it stopped following")
     else:
         assert_follows(source, port)

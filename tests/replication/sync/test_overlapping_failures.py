@@ -130,8 +130,10 @@ def test_a_node_that_is_cut_off_serves_although_the_failed_node_has_returned_on_
     hide_a_write_on_the_third(bank)
     bank.start(bank.first)
     bank.wait(lambda: bank.first in bank.node(bank.second).sharding.ring.committed.syncing)
-    bank.partition([bank.first, bank.second], [bank.third, *bystanders(bank)])
-    bank.wait(lambda: serves(bank, bank.second), seconds=3)
+    others = [bank.third, *bystanders(bank)]
+    bank.partition([bank.first, bank.second], others)
+    bank.wait(lambda: set(others) <= bank.node(bank.second).sharding.ring.suspects)
+    bank.wait(lambda: serves(bank, bank.second), seconds=0.05)
 
 
 def test_the_writes_of_a_node_that_is_cut_off_during_a_failover_are_minority_writes():
