@@ -28,7 +28,7 @@ def encode_value(value: Any) -> list[bytes]:
 
 
 def encode_large(large: LargeValue) -> Iterator[Piece]:
-    """Like `encode_value`, but each piece is encoded when it is asked for."""
+    """Like `encode_value`, but the pieces are encoded lazily."""
     return _rdb_pieces.rdb_pieces(large, encode_items)
 
 

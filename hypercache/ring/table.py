@@ -165,7 +165,7 @@ class SlotTable:
     def slots_where(self, is_chosen: Iterable[bool]) -> int:
         """Return the slots of some lists (`hypercache.slots.slots_in`). ``is_chosen`` has a value for each of ``orders``."""
         values = bytes(is_chosen)
-        # The table of an unsharded store has one list, and a ring change asks it many times for each such store.
+        # The table of an unsharded store has one list, and a ring change calls this many times for each such store.
         if 0 not in values:
             return _ALL_SLOTS
         return int.from_bytes(self.paint(values)) if 1 in values else 0

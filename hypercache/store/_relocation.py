@@ -99,7 +99,7 @@ class Swap(NamedTuple):
             listener.swap(self)
 
     def run_silently(self) -> None:
-        """Swap the stores. It takes about 10 ns per record."""
+        """Swap the stores, which visits each record once."""
         for store, keys in zip(self.stores, self.outdated, strict=True):
             for key in keys:
                 store.table.delete(key)

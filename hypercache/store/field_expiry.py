@@ -76,7 +76,7 @@ def _check_fields(store: Store, due: Table, key: bytes) -> None:
     elif parts.soonest(value) > store.now_ms:
         due.put(key, b"", parts.soonest(value), 0)
     else:
-        # All members of a Raft store must get the same result, whatever their release.
+        # All members of a Raft store must get the same result, also if their releases differ.
         _expire_parts(store, key, copy_on_write(store, key, value), parts, is_limited=not store.table.logged)
 
 

@@ -61,7 +61,7 @@ class RdbSnapshot:
         self._rows: deque[Row] = deque()  # scanned, but not encoded
         self._encoded: deque[bytes] = deque()
         self._pieces: Iterator[Piece] | None = None  # the rest of a large entry, which precedes `_encoded`
-        self._rest = memoryview(b"")  # what did not fit into the last read
+        self._rest = memoryview(b"")  # the bytes that did not fit into the last read
         self._count = 0  # keys encoded since the last read
 
     @property

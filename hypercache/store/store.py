@@ -152,7 +152,7 @@ class Store:
         operation_log: recent commands that changed large values.
         floor: the stamp of the last flush. Records at or below it do not exist. 0 for none.
         before_flush: optional callback, called with the store before a local flush.
-        relocations: if set, it is told of moves and swaps.
+        relocations: if set, it is notified of moves and swaps.
         log: if set, commands are submitted to it instead of running immediately.
         owned: 1 for each slot whose primary is this node; None for all slots. Only keys of these slots are evicted.
         alone: no other node holds this data, so no tombstones are kept.

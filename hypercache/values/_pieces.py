@@ -32,7 +32,7 @@ def is_plain_string(large: LargeValue) -> bool:
 def encoded_pieces(large: LargeValue) -> Iterator[Piece]:
     """Yield the serialized value with its tags. Each piece takes little time, and may be empty."""
     if large.tags:
-        # What precedes a string ends with its type code, which any other value has itself.
+        # The header ends with the type code of a string. Any other value begins with its own code.
         head = bytes((TAGGED.code,)) + TAGGED.encode(Tagged(b"", large.tags))
         yield head if type(large.value) is bytes else head[:-1]
     yield from untagged_pieces(large)

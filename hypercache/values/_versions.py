@@ -1,4 +1,4 @@
-"""How a snapshot and the writers share a large value. Nobody waits, and the value is not copied whole.
+"""How a snapshot and the writers share a large value. Writers do not wait, and the value is not copied whole.
 
 A snapshot reads a large value in batches, between which commands run. A writer calls `keep_versions`, or takes a `shallow_copy`:
 

@@ -1,4 +1,4 @@
-"""Asks the kernel how long a socket's data has waited."""
+"""Reads from the kernel how long a socket's data has been waiting."""
 
 from __future__ import annotations
 

@@ -69,8 +69,8 @@ SLOW_ITERATION_SECONDS: Final = 0.01
 """After an iteration of this length, the sockets of `EpollReactor.read_urgently` are read."""
 _ACCEPTED_MAX_COUNT: Final = 32
 """The maximum number of connections that a port accepts per iteration."""
-_ASKED_MAX_COUNT: Final = 4
-"""The maximum number of ready sockets that are asked how long they have waited. epoll reports the earliest first."""
+_CHECKED_MAX_COUNT: Final = 4
+"""The maximum number of ready sockets whose waiting time is checked. epoll reports the earliest first."""
 
 _POSIX: Final[Any] = PosixReactorBase
 
@@ -369,7 +369,7 @@ class EpollReactor:
     def _on_wake(self, slept_ns: int) -> None:
         """Report for how long a timer or a request was due while the loop slept."""
         waits = [self.seconds() - self._timers_due_at]
-        for fd, event in self._epoll.poll(0, _ASKED_MAX_COUNT):
+        for fd, event in self._epoll.poll(0, _CHECKED_MAX_COUNT):
             if event == select.EPOLLIN and isinstance(each := self._sockets.get(fd), DirectSend):
                 waits.append(seconds_since_data(each.socket))
         self.loop_monitor.note_late_wake(min(slept_ns / 1e9, max(waits)))

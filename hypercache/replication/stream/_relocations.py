@@ -25,7 +25,7 @@ class Step(NamedTuple):
 
 
 class Relocations:
-    """The relocations for one unit. Its keys follow them, and correct whatever has changed since.
+    """The relocations for one unit. They precede the current records of its keys.
 
     Attributes:
         steps: the swaps, and then the moves.

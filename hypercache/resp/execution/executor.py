@@ -363,7 +363,7 @@ class Executor:
         if self._session.store.log is not None and (entry.runs_script or IS_BATCH in entry.traits):
             return True
         watch = self._session.server.admission.write_watch
-        # Asking the watch through `_switch_for` would stop the import, although the command may not run.
+        # Checking the watch through `_switch_for` would stop the import, although the command may not run.
         if (watch.is_on and watch.delays(self._session, entry)) or self._switch_for(entry, request) is not None:
             return True
         if entry.is_async:
