@@ -237,11 +237,9 @@ class RequestBuilder:
                 message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
         return self._encode_request(store, message, stamp, follows, route)
 
-    def part(self, message: ReplicateData, stamp: int, follows: int, number: int) -> EncodedRequest:
+    def part(self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, number: int) -> EncodedRequest:
         """Return the request for a part of a unit whose message was built earlier."""
-        head = encode_extension(Extension(number, stamp=stamp, more=More(follows=follows) if follows else None), b"")
-        flagged = ReplicateData(message.operation | Operation.PART, message.ttl, message.store, message.key, message.value)
-        return EncodedRequest(message.operation, stamp, head + flagged.encode_payload())
+        return self._encode_request(store, message, stamp, follows, _Route(number, 0, None, Operation.PART))
 
     def _fits(self, store: SourceStore, key: bytes, value: bytes) -> bool:
         return len(key) + len(value) + len(store.name) * 4 + _FIXED_BYTES <= self.max_frame

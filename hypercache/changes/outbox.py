@@ -11,7 +11,7 @@ import msgspec
 from hypercache.changes._limits import REPLICATION_OUTBOX_DISCOUNT_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, KeysView, Mapping
 
 Group = TypeVar("Group")
 
@@ -139,9 +139,9 @@ class Outbox(Generic[Group]):
 
     def has_any(self, group: Group, keys: Mapping[bytes, object]) -> bool:
         """Return whether one of these keys is queued in a group. Must not be mixed with `pop`."""
-        return not self._pending.get(group, {}).keys().isdisjoint(keys.keys())
+        return not self.keys_of(group).isdisjoint(keys.keys())
 
-    def keys_of(self, group: Group) -> Collection[bytes]:
+    def keys_of(self, group: Group) -> KeysView[bytes]:
         """Return a view of the keys that are queued in a group. It lacks those of a generation that `pop` has begun."""
         return self._pending.get(group, {}).keys()
 

@@ -39,12 +39,13 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
     keyspace: Any = applier.keyspace
     if keyspace.now_ms != now_ms:
         keyspace.advance(now_ms)
+    stores: dict[str, Any] = {}
     by_store: dict[Any, list[Part]] = {}
     for part in parts:
         name = part.message.store
         if name in keyspace.undefined:
             return RETRY_LATER
-        store = keyspace.by_name(name, create=True)
+        store = stores[name] = keyspace.by_name(name, create=True)
         if store is None:
             return NO_STORE
         if applier.refuses_quorum and store.level == QUORUM:
@@ -54,7 +55,7 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
         if not _reserve(keyspace, by_store):
             return FULL
         # After the eviction, which may have removed a base.
-        forecast, stores = Forecast(), {part.message.store: store for store, some in by_store.items() for part in some}
+        forecast = Forecast()
         fits = all(_is_applicable(applier, stores[part.message.store], part, forecast) for part in _in_order(parts))
     except MalformedMessageError:
         return REFUSED

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 _SHORT_LIVED_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 """A replica may already have removed a record that expires this soon after a swap."""
-_U64_MASK: Final = (1 << 64) - 1
 
 
 class Move(NamedTuple):
@@ -88,7 +87,7 @@ class Swap(NamedTuple):
             clock = table.stamp_of(key) >> ORIGIN_BITS
             if clock > above and not 0 < (table.deadline(key) or 0) <= until_ms:
                 total -= clock
-        return total & _U64_MASK
+        return total & ORIGIN_MASK
 
     def run(self) -> None:
         """Swap the stores, and report that to their listener."""

@@ -483,7 +483,7 @@ class StoreRecovery:
     def _relocate(self, store: Any, message: ReplicateData, stamp: int, follows: int) -> None:
         """Repeat a move or a swap, unless the snapshot has its result."""
         name, key = other_store_in(message)
-        other: Any = self._by_name.get(name) or self._find(name)
+        other: Any = self._find(name)
         if message.operation == MOVE:
             if not store.is_later(message.key, stamp):
                 return

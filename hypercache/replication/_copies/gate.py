@@ -170,8 +170,10 @@ class CopyGate:
             return False
         node_id, report = link.node_id, self._judged(link.node_id)
         floors = [self._screen_swap(node_id, report, name, floor) for name, floor in swap_floors_in(changes).items()]
-        if report is None or not all(floors):
-            return all(floors)
+        if not all(floors):
+            return False
+        if report is None:
+            return True
         by_store = versions_by_store(changes).items()
         accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
         return all(accepted)
@@ -183,9 +185,9 @@ class CopyGate:
             return True
         copies = self._copies.of(name)
         slots = () if copies.placement.view.unsharded else range(SLOTS)
-        slot = next((each for each in slots if copies.table.at(each).role is Role.PRIMARY), 0)
+        slot = next((each for each in slots if self._is_primary(name, each)), 0)
         verdict = Verdict.ACCEPT if report is None else self._verdict(node_id, report, name, slot, is_own_write=True)
-        serves, view, count = self._serves_slot(name, slot), copies.placement.view, copies.placement.count
+        serves, view, count = self._serves(name, slot), copies.placement.view, copies.placement.count
         is_planned = node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
         if verdict is Verdict.ACCEPT and ((is_planned and view.unsharded) or (serves and has_majority_side(self._state()))):
             # Only the node that serves a store swaps it. So this member has passed on a swap that a failover has lost.
@@ -227,7 +229,7 @@ class CopyGate:
                 stale[key] = stamp
             else:
                 is_refused = True
-        discarded = discard(self._replicator, store, stale, lambda key: self._serves(name, key)) if stale else 0
+        discarded = discard(self._replicator, store, stale, lambda key: self._serves(name, slot_of(key))) if stale else 0
         if discarded:
             self.discarded += discarded
             self._warn_once(node_id, name, _DISCARDED)
@@ -235,7 +237,7 @@ class CopyGate:
             return False
         if merged:
             self._log_merge(node_id, name, merged)
-        self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(name, key)})
+        self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(name, slot_of(key))})
         return True
 
     def _verdict(self, node_id: int, report: Report, name: str, slot: int, *, is_own_write: bool) -> Verdict:
@@ -265,17 +267,14 @@ class CopyGate:
         is_pair = not has_majority_side(self._state())
         return self._merges_partitions and (is_pair or not report.copies.of(store.name).at(slot_of(key)).is_loaded)
 
-    def _is_primary(self, name: str, key: bytes) -> bool:
-        return self._copies.of(name).table.at(slot_of(key)).role is Role.PRIMARY
+    def _is_primary(self, name: str, slot: int) -> bool:
+        return self._copies.of(name).table.at(slot).role is Role.PRIMARY
 
-    def _serves(self, name: str, key: bytes) -> bool:
-        return self._serves_slot(name, slot_of(key))
-
-    def _serves_slot(self, name: str, slot: int) -> bool:
+    def _serves(self, name: str, slot: int) -> bool:
         """Return True if this node is a slot's primary, and has no reason to doubt that."""
         self._keyspace.before_advance()
-        is_primary = self._copies.of(name).table.at(slot).role is Role.PRIMARY
-        return self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding and is_primary
+        is_certain = self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding
+        return is_certain and self._is_primary(name, slot)
 
     def _log_merge(self, node_id: int, name: str, keys: list[bytes]) -> None:
         self.merged += len(keys)

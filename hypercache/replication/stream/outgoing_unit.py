@@ -56,7 +56,7 @@ class OutgoingUnit(msgspec.Struct):
         ``settled`` is as in `UnitHead`. ``frame_bytes`` is the largest payload that the link does not fragment.
         """
         for step in self.relocations.steps:
-            self._add(writer.framer.part(*step, self._next_number))
+            self._add(writer.framer.part(stores[step.message.store], *step, self._next_number))
         for name in self.floors:
             self._add(writer.framer.floor(stores[name], self._next_number, PART))
         batches: list[tuple[str, bytes]] = []

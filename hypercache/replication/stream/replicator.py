@@ -609,14 +609,13 @@ class RingReplicator(Sink):
         self._swap_floor, self.position.covering = swap.floor, self.position.last + 1
         holders = {store: self._holders_of(store) for store in swap.stores}
         feeds = {node_id: self._peer_of(node_id).feed for node_id in (*self.ring.view.other_nodes(), *self._peers)}
-        if None in holders.values() or not all(isinstance(feed, UnitFeed) for feed in feeds.values()):
-            for feed in feeds.values():
-                if isinstance(feed, UnitFeed):
-                    feed.drop_relocations()
+        unit_feeds = {node_id: feed for node_id, feed in feeds.items() if isinstance(feed, UnitFeed)}
+        if None in holders.values() or len(unit_feeds) < len(feeds):
+            for feed in unit_feeds.values():
+                feed.drop_relocations()
             return False
         total = cache(lambda store: swap.checksum(store, store.floor))
-        for node_id, feed in feeds.items():
-            assert isinstance(feed, UnitFeed)
+        for node_id, feed in unit_feeds.items():
             held = [store for store, nodes in holders.items() if node_id in (nodes or ())]
             if len(held) == len(holders) and feed.takes_relocations:
                 feed.swap(swap, total)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
-from hypercache.changes._relocation_codec import other_store_in
+from hypercache.changes._relocation_codec import SWAP, other_store_in
 from hypercache.changes.record_codec import stamp_in
 from hypercache.errors import MalformedMessageError
 from hypercache.slots import BRACE, hash_tag_of, slot_of
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import ReplicateData
 
 _RECORDS: Final = int(Operation.RECORDS)
+_APPLY: Final = int(Operation.APPLY)
 
 
 class Gate(Protocol):
@@ -54,8 +55,7 @@ def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str,
     found: dict[str, list[tuple[bytes, int]]] = {}
     for message, stamp in changes:
         if message.operation != _RECORDS:
-            is_flush = message.operation in (Operation.APPLY, Operation.SWAP) and not message.key
-            versions = [] if is_flush else [(message.key, stamp)]
+            versions = [] if _has_floor(message) else [(message.key, stamp)]
         else:
             try:
                 versions = list(versions_of(SlotRecords.decode_payload(message.value)))
@@ -70,12 +70,16 @@ def swap_floors_in(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, in
     """Return the floors among stamped messages that come from a swap, by store."""
     floors = {}
     for message, stamp in changes:
-        if message.operation in (Operation.APPLY, Operation.SWAP) and not message.key and is_swap_floor(stamp):
+        if _has_floor(message) and is_swap_floor(stamp):
             floors[message.store] = stamp
-            if message.operation == Operation.SWAP:
+            if message.operation == SWAP:
                 with suppress(MalformedMessageError):
                     floors[other_store_in(message)[0]] = stamp
     return floors
+
+
+def _has_floor(message: ReplicateData) -> bool:
+    return message.operation in (_APPLY, SWAP) and not message.key
 
 
 def merges_all_writes(store: Store) -> bool:
