@@ -31,13 +31,15 @@ class Applicant(NamedTuple):
     followed_until: int | None = None  # `Import.followed_until` as the gateway knows it, for a record that says -1
 
 
-def record(state: ControlState, command: RecordImport, when_ms: int) -> Effect:
+def record(state: ControlState, command: RecordImport, index: int, when_ms: int) -> Effect:
     """Replace the record of an import's source. Without a record, forget all imports."""
     new = command.record
     if new is None:
         return Effect(replace(state, imports=()) if state.imports else state)
+    if new.index and all(each.index != new.index for each in state.imports):
+        return Effect(state)
     others = [each for each in state.imports if not _is_same_source(each, new)]
-    imports = (*others, replace(new, when_ms=when_ms, lineage=new.lineage or lineage_of(state)))
+    imports = (*others, replace(new, index=new.index or index, when_ms=when_ms, lineage=new.lineage or lineage_of(state)))
     return Effect(replace(state, imports=imports[-IMPORTS_MAX_COUNT:]))
 
 

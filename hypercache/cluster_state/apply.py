@@ -162,5 +162,5 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     ForgetRings: lambda state, command, index, when_ms: former_rings.forget(state, command),
     ReportAnySlot: lambda state, command, index, when_ms: former_rings.report_any_slot(state, command),
     ReportKeys: lambda state, command, index, when_ms: losses.report_keys(state, command),
-    RecordImport: lambda state, command, index, when_ms: _imports.record(state, command, when_ms),
+    RecordImport: _imports.record,
 }

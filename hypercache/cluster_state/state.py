@@ -355,6 +355,7 @@ class Import(msgspec.Struct, frozen=True):
     when_ms: int = 0  # of the entry that has recorded it
     lineage: bytes = b""  # the cluster's at the end of the import (`hypercache.cluster_state.losses.lineage_of`)
     taken_ms: int = 0  # when a file with `offsets` was saved
+    index: int = 0  # of the importer's entry. A gateway's change repeats it, and has no effect on the record of a later import
 
 
 class ControlState(msgspec.Struct, frozen=True):

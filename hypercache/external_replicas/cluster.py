@@ -93,10 +93,15 @@ class ClusterSource:
         flushed_ms = max((each.flushed_ms for each in stores), default=0)
         return lacked_data(self._state(), server, flushed_ms=flushed_ms, now_ms=self._keyspace.now_ms)
 
-    def note_follower(self, address: tuple[str, int], former_id: str, followed_until: int) -> None:
-        """Record `Import.followed_until`, if the cluster has imported a server. ``former_id`` is the one in its PSYNC."""
-        known = import_of(self._state(), address, former_id)
-        if known is not None and not known.shortfall and known.followed_until != followed_until:
+    def import_index(self, address: tuple[str, int], replication_id: str) -> int:
+        """Return `Import.index` of a server's complete import; 0 if it has none."""
+        known = import_of(self._state(), address, replication_id)
+        return 0 if known is None or known.shortfall else known.index
+
+    def note_follower(self, import_index: int, address: tuple[str, int], followed_until: int) -> None:
+        """Record `Import.followed_until`, unless the server has been imported again since it began to follow."""
+        known = next((each for each in self._state().imports if each.index == import_index), None)
+        if known is not None and known.followed_until != followed_until:
             if not known.port:
                 # A file has no address, and the server loses its id by following.
                 known = replace(known, host=address[0], port=address[1])

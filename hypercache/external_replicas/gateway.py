@@ -52,7 +52,7 @@ class Gateway:
         self._clock = clock
         self._rng = rng
         self._replicas: list[Replica] = []
-        self._noted: dict[tuple[str, int], tuple[str, int]] = {}  # `former_id` and `followed_until` by address, at the last tick
+        self._noted: dict[int, tuple[tuple[str, int], int]] = {}  # address and `followed_until` by `import_index`, at the last tick
         self._copies: deque[tuple[float, tuple[str, int]]] = deque(maxlen=_COPIES_MAX_COUNT)  # each one's time and address
         self._ticks = PeriodicTask(self._tick, clock)
         self._refusals = LogLimiter(_log, clock, "refused replicas")
@@ -146,7 +146,7 @@ class Gateway:
             client,
             handshake,
             replication_id,
-            former_id="" if position is None else position[0],
+            import_index=0 if position is None else self._source.import_index(address_of(client.session, handshake), position[0]),
             settings=self._settings,
             rng=self._rng,
             now=self._clock.seconds,
@@ -179,9 +179,8 @@ class Gateway:
             self._ticks.stop()
 
     def _note_followers(self) -> None:
-        offsets = {
-            each.address: (each.former_id, each.followed_until) for each in self._replicas if each.followed_until is not None
-        }
+        followers = (each for each in self._replicas if each.import_index)
+        offsets = {each.import_index: (each.address, each.followed_until) for each in followers if each.followed_until is not None}
         noted, self._noted = self._noted, offsets
-        for address, (former_id, offset) in sorted(offsets.items() - noted.items()):
-            self._source.note_follower(address, former_id, offset)
+        for import_index, (address, offset) in sorted(offsets.items() - noted.items()):
+            self._source.note_follower(import_index, address, offset)

@@ -65,7 +65,7 @@ class Replica(OutputProducer):
 
     Args:
         replication_id: names its stream; empty for SYNC, whose client acknowledges nothing and cannot continue.
-        former_id: the replication id in its PSYNC; empty for SYNC.
+        import_index: `hypercache.cluster_state.state.Import.index` of its import when it sent PSYNC; 0 if there was none.
         on_copy: called when its full copy begins.
         reactor: has the threads that wait for the trial loads of libraries. Without one, they block.
     """
@@ -77,7 +77,7 @@ class Replica(OutputProducer):
         handshake: Handshake,
         replication_id: str,
         *,
-        former_id: str = "",
+        import_index: int = 0,
         settings: Settings,
         rng: random.Random,
         now: Callable[[], float],
@@ -88,7 +88,7 @@ class Replica(OutputProducer):
         self.client: ClientProtocol | None = client
         self.handshake = handshake
         self.replication_id = replication_id
-        self.former_id = former_id
+        self.import_index = import_index
         self.address = address_of(client.session, handshake)
         self._source = source
         self._settings = settings

@@ -17,8 +17,8 @@ OTHER = Import("other:6379", 5, {"other": 70}, "", "10.0.0.2", 6379)
 
 def after(*records):
     state = ControlState(cluster_id=1)
-    for each in records:
-        state = record(state, RecordImport(each), 5000).state
+    for index, each in enumerate(records, 1):
+        state = record(state, RecordImport(each), index, 5000).state
     return state
 
 
@@ -65,8 +65,15 @@ def test_server_is_judged_by_its_own_record_or_by_any_incomplete_one(records, se
 
 def test_loss_concerns_only_the_source_also_after_it_has_followed():
     state = replace(after(DONE), data_losses=1)
-    state = record(state, RecordImport(replace(state.imports[0], followed_until=99)), 6000).state
+    state = record(state, RecordImport(replace(state.imports[0], followed_until=99)), 2, 6000).state
+    assert state.imports[0].followed_until == 99
     assert ("may have lost data" in refusal(state, OLD, "restarted", 0), refusal(state, ELSEWHERE, "new", 0)) == (True, "")
+
+
+@pytest.mark.parametrize("later", [UNFINISHED, DONE, None])
+def test_late_entry_of_a_gateway_does_not_change_a_later_record(later):
+    late = replace(after(DONE).imports[0], followed_until=99)
+    assert after(DONE, later, late).imports == after(DONE, later).imports
 
 
 def test_flush_counts_from_the_end_of_the_import_until_the_source_follows():

@@ -444,3 +444,19 @@ def test_every_node_refuses_an_imported_server_that_was_written_after_it_has_fol
     cluster.wait(lambda: cluster.state.imports[0].followed_until >= replica.offset)
     replica.gateway, replica.replication_id, replica.offset, replica.is_connecting = 2, b"promoted", replica.offset + 1000, True
     cluster.wait(lambda: b"was written after it stopped following" in replica.refusal)
+
+
+@pytest.mark.parametrize("was_imported", [False, True])
+def test_end_of_following_is_not_recorded_for_an_import_that_has_come_later(was_imported):
+    cluster = sharded(1)
+    record = '{{"source": "old", "port": 6380, "offsets": {{"{}": -1}}}}'.format
+    if was_imported:
+        assert cluster.ask(1, "HYPERCACHE.IMPORT", "RECORD", record("?")) == b"OK"
+    replica = following(cluster)
+    assert cluster.ask(1, "HYPERCACHE.IMPORT", "RECORD", record("promoted")) == b"OK"
+    replica.is_connecting = False
+    replica.disconnect()
+    cluster.run(1)
+    replica.replication_id, replica.offset, replica.is_connecting = b"promoted", replica.offset + 1000, True
+    cluster.wait(lambda: replica.full_copies == 2 or replica.refusal)
+    assert not replica.refusal

@@ -312,6 +312,11 @@ def refusal_of(server, port):
         return str(cluster.attempt("PSYNC", state["master_replid"], int(state["master_repl_offset"]) + 1))
 
 
+def report_of(server, port):
+    """Return the server's line in INFO. The node also lists the servers of earlier tests."""
+    return next(line for line in info(port, "replication").values() if f",port={server}," in line)
+
+
 def assert_refused(server, port, cause):
     keys, line = run(server, "DBSIZE"), refusal_of(server, port)
     assert cause in line
@@ -366,9 +371,9 @@ def test_server_follows_again_unless_it_was_written_after_the_rollback(source, p
         follow()
     assert_follows(source, port)
     run(port, "SET new 1")
-    wait_until(lambda: run(source, "GET new") and "state=online" in info(port, "replication")["external_replica0"])
+    wait_until(lambda: run(source, "GET new") and "state=online" in report_of(source, port))
     run(source, "REPLICAOF NO ONE")
-    wait_until(lambda: "state=disconnected" in info(port, "replication")["external_replica0"])
+    wait_until(lambda: "state=disconnected" in report_of(source, port))
     if is_written:
         run(source, "SET late 1")
         # Until its next tick has recorded the follower, the node refuses for another reason.
@@ -384,7 +389,7 @@ def test_server_is_not_erased_after_a_rollback_from_a_cluster_that_was_down(sour
         follow()
     assert_follows(source, node.resp_port)
     run(node.resp_port, "SET new 1")
-    wait_until(lambda: run(source, "GET new") and "lag=0" in info(node.resp_port, "replication")["external_replica0"])
+    wait_until(lambda: run(source, "GET new") and "lag=0" in report_of(source, node.resp_port))
     node.kill()
     run(source, "REPLICAOF NO ONE", "SET late 1")
     port = start_node("--set", "persistence.mode=log", name="cluster").resp_port
@@ -421,7 +426,7 @@ def test_server_is_not_erased_after_a_rollback_from_the_import_of_its_file(sourc
     import_saved_file(source, port, tmp_path)
     assert_follows(source, port)
     run(port, "SET new 1")
-    wait_until(lambda: run(source, "GET new") and "lag=0" in info(port, "replication")["external_replica0"])
+    wait_until(lambda: run(source, "GET new") and "lag=0" in report_of(source, port))
     run(source, "REPLICAOF NO ONE", "SET late 1")
     wait_until(lambda: "after it stopped following" in refusal_of(source, port))
     assert_refused(source, port, "after it stopped following")
