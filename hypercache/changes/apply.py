@@ -13,6 +13,8 @@ from hypercache.changes.version_vectors import Version
 from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
+from hypercache.values import Encoded
+from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.wire import ErrorCode, Operation, Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecords
 
@@ -370,7 +372,9 @@ def _apply_versioned(
     vector = received_vector(extension.stamp, more.version_vector if more is not None else None)
     if vector is None or (operation != _DELETE and operation not in SETS):
         return REFUSED
-    value = value_set(message) if operation != _DELETE else None
+    value: Any = value_set(message) if operation != _DELETE else None
+    if type(value) is DecodedAhead:
+        value = Encoded(value.data)
     receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=relay)
     return DONE
 

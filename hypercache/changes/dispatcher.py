@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from hypercache.store import Keyspace, Store
     from hypercache.store._relocation import Move, Swap
+    from hypercache.store.replica import Arrival
 
 
 class Sink:
@@ -73,6 +74,9 @@ class Sink:
 
     def value_moving(self, move: Move) -> None:
         """Handle the move of a large value, while the command runs. Both keys are reported as changed afterwards."""
+
+    def value_arrived(self, store: Store, key: bytes, arrival: Arrival) -> None:
+        """Handle a large value from another node, which need not be serialized again. The key is reported afterwards."""
 
     def swapping(self, swap: Swap) -> bool:
         """Called before two stores are swapped. Return True if the sink needs no report of their new content."""
@@ -282,6 +286,12 @@ class Changes:
         """Report a move to the sinks."""
         for sink in self._sinks_of(move):
             sink.value_moving(move)
+        self.schedule_dispatch()
+
+    def value_arrived(self, store: Store, key: bytes, arrival: Arrival) -> None:
+        """Report a large value from another node to the sinks."""
+        for sink in () if self._closed else self._received_sinks:
+            sink.value_arrived(store, key, arrival)
         self.schedule_dispatch()
 
     def swap(self, swap: Swap) -> None:

@@ -8,6 +8,7 @@ from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.record_codec import SETS, set_message
 from hypercache.changes.stamps import ttl_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
+from hypercache.values._decoded_ahead import is_slow_to_decode
 from hypercache.wire import Extension, More, Operation
 from hypercache.wire.extension import encode_extension, request_head, stamped_head
 from hypercache.wire.messages import ReplicateData
@@ -287,7 +288,8 @@ class RequestBuilder:
                 # Drop the trace so that the record fits.
                 head = encode_extension(Extension(number, stream=stream, stamp=stamp, more=more), b"")
         if len(message.value) > TRANSFER_PART_BYTES:
-            return EncodedRequest(operation, stamp, Pieces(head, *message.encode_pieces()))
+            is_slow = operation == Operation.SET_TYPED and is_slow_to_decode(message.value)
+            return EncodedRequest(operation, stamp, Pieces(head, *message.encode_pieces(), is_slow=is_slow))
         return EncodedRequest(operation, stamp, head + message.encode_payload())
 
 

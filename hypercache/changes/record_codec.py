@@ -9,10 +9,11 @@ kind with a clock far in the future, which it answers with RETRY_LATER.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from hypercache.changes.stamps import halves, joined
 from hypercache.values import Encoded
+from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.wire import Operation
 from hypercache.wire.messages import QuorumRecord, ReplicateData
 
@@ -48,7 +49,7 @@ def set_message(store: str, key: bytes, value: bytes, ttl: int) -> ReplicateData
 
 def value_set(message: ReplicateData) -> bytes:
     """Return the value of a SET or SET_TYPED message."""
-    return message.value if message.operation == _SET else Encoded(message.value)
+    return message.value if message.operation == _SET else _typed(message.value)
 
 
 def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b"") -> QuorumRecord:
@@ -81,4 +82,8 @@ def value_in(record: QuorumRecord) -> bytes | None:
     """Return an entry's value, or None if it carries none."""
     if record.kind == RECORD:
         return record.value
-    return Encoded(record.value) if record.kind == TYPED else None
+    return _typed(record.value) if record.kind == TYPED else None
+
+
+def _typed(value: Any) -> Any:
+    return value if type(value) is DecodedAhead else Encoded(value)

@@ -18,6 +18,7 @@ from hypercache.values.tags import with_tags
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from hypercache.store.replica import Arrival
     from hypercache.store.store import Store
 
 _SHORT_LIVED_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
@@ -115,6 +116,9 @@ class Listener(Protocol):
 
     def value_moving(self, move: Move) -> None:
         """Handle a move. Both keys exist, and the source has its operation log. Both are then journaled as usual."""
+
+    def value_arrived(self, store: Store, key: bytes, arrival: Arrival) -> None:
+        """Handle a value that is about to be stored, and is then journaled as usual."""
 
     def swap(self, swap: Swap) -> None:
         """Call `Swap.run_silently`. No keys are journaled."""

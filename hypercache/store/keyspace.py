@@ -148,6 +148,11 @@ class Keyspace:
         self.created(store)
         return store
 
+    def free_later(self, value: object) -> None:
+        """Free a large value that no store holds, in the background."""
+        if (store := next(iter(self.stores.values()), None)) is not None:
+            store.table.free_later(value)
+
     def named(self, name: str) -> Store | None:
         """Return a store of any level by name, or None."""
         store = self.stores.get(name)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -18,9 +18,10 @@ from hypercache.store._limits import PATCHED_STRING_MIN_BYTES
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
 from hypercache.store.tagging import last_invalidation
 from hypercache.values import Encoded, decoded_or_opaque, encoded, measured
+from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.values.overlays import StringOverlay
 from hypercache.values.registry import is_plugin_code
-from hypercache.values.tags import split_tags, with_tags
+from hypercache.values.tags import split_tags, value_offset, with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -289,8 +290,18 @@ def relaying(store: Store) -> Iterator[dict[bytes, int]]:
             store._tombstones.clear()
 
 
+class Arrival(NamedTuple):
+    """A large value that is not a plain string, as another node has serialized it."""
+
+    data: bytes
+    deadline: int
+    stamp: int
+
+
 def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int) -> None:
     """Store a remote record. If nodes expire keys independently, an expired record leaves only a tombstone."""
+    if type(value) is DecodedAhead:
+        value = _taken(store, key, value, deadline, stamp)
     if type(value) is Encoded:
         value, tag_list = split_tags(value)
         if type(value) is Encoded:
@@ -304,6 +315,18 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
     store.table.put(key, value, deadline, stamp)
     if store._tombstones.count:
         store._tombstones.discard(slot_of(key), key)
+
+
+def _taken(store: Store, key: bytes, ahead: DecodedAhead, deadline: int, stamp: int) -> Any:
+    """Return the decoded value with its tags or, if decoding has failed, the `Encoded`."""
+    tag_list = split_tags(Encoded(ahead.data[: value_offset(ahead.data) + 1]))[1]
+    value = ahead.take()
+    if value is None:
+        return Encoded(ahead.data)
+    field_expiry.watch_fields(store, key, value)
+    if store.relocations is not None:
+        store.relocations.value_arrived(store, key, Arrival(ahead.data, deadline, stamp))
+    return with_tags(value, tag_list)
 
 
 def bury(store: Store, key: bytes, stamp: int, *, evicted: bool = False) -> None:

@@ -548,6 +548,9 @@ class Table:
         for key in self.keys(slot):
             self.delete(key)
 
+    def free_later(self, value: object) -> None:
+        """Have `release` free a large value that no record holds. Python frees it at once."""
+
     def release(self, limit: int) -> bool:
         """Do one step of background freeing. Returns False if there is nothing to do. Python frees removed records at once."""
         return self._s3fifo.trim(self, limit, is_active=self.policy == S3FIFO_CODE)

@@ -16,14 +16,18 @@ from __future__ import annotations
 import re
 import struct
 from operator import attrgetter, index
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import VALUE_MAX_BYTES
 from hypercache.values.registry import BUILT_IN_CODE_MAX, ValueType, register
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 _PAGE_BITS: Final = 12
 _PAGE_BYTES: Final = 1 << _PAGE_BITS
+_STEP_BYTES: Final = 256 * _PAGE_BYTES
 _WITHIN_PAGE: Final = _PAGE_BYTES - 1
 _ZERO_PAGE: Final = bytes(_PAGE_BYTES)
 _PAGE_OVERHEAD_BYTES: Final = 56
@@ -291,14 +295,21 @@ def _encode(blob: Blob) -> bytes:
     return b"".join(blob.encoded_pages())
 
 
-def _decode(data: bytes) -> Blob:
-    start = 1 + data[0] if data else 0
-    type_name = data[1:start].decode("latin-1")
+def decode_in_steps(data: bytes, offset: int = 0) -> Iterator[Blob]:
+    """Decode the data from an offset on, and yield the blob after each step. Raises MalformedMessageError."""
+    start = offset + 1 + data[offset] if offset < len(data) else offset
+    type_name = data[offset + 1 : start].decode("latin-1")
     if len(data) <= start or not _TYPE_NAME.fullmatch(type_name):
         raise MalformedMessageError("a blob is empty or has no valid type name")
     blob = Blob(type_name)
-    blob._pages = _paged(data, start)
-    blob._size = blob._kept = len(data) - start
+    for first in range(start, len(data), _STEP_BYTES):
+        blob._pages += _paged(data[first : first + _STEP_BYTES], 0)
+        blob._size = blob._kept = min(first + _STEP_BYTES, len(data)) - start
+        yield blob
+
+
+def _decode(data: bytes) -> Blob:
+    *_, blob = decode_in_steps(data)
     return blob
 
 

@@ -253,11 +253,18 @@ class Stream:
         return self.nodes[-1].ids[-1] if self.nodes else ZERO
 
     def fill(self, nodes: list[Node]) -> None:
-        """Load the nodes of a saved stream. Raises ValueError if the ids do not increase or a node is incomplete."""
-        _check(nodes)
-        self.nodes = nodes
-        self._count = sum([len(node.ids) for node in nodes])
-        self._bytes = self._count * ENTRY_BYTES + sum([cost_of([*chain.from_iterable(node.rows)]) for node in nodes])
+        """Append the next nodes of a saved stream. Raises ValueError if the ids do not increase or a node is incomplete."""
+        _check([*self.nodes[-1:], *nodes])
+        count = sum([len(node.ids) for node in nodes])
+        self.nodes += nodes
+        self._count += count
+        self._bytes += count * ENTRY_BYTES + sum([cost_of([*chain.from_iterable(node.rows)]) for node in nodes])
+
+    def set_consumer_times(self, times: list[tuple[int, int]]) -> None:
+        """Load the `consumer_times` of a saved stream. Raises ValueError if their number is wrong."""
+        consumers = [consumer for group in self.groups.values() for consumer in group.consumers.values()]
+        for consumer, each in zip(consumers, times, strict=True):
+            consumer.polled_ms, consumer.active_ms = each
 
     def fork(self) -> Stream:
         """Return a copy that shares the nodes until it changes them. This stream must not change while both are in use."""
@@ -525,9 +532,7 @@ def _decode(data: bytes) -> Stream:
             for entry, pending in each.pending:
                 group.deliver(entry, pending.consumer, pending)
         if found.times is not None:
-            consumers = [consumer for group in stream.groups.values() for consumer in group.consumers.values()]
-            for consumer, times in zip(consumers, found.times, strict=True):
-                consumer.polled_ms, consumer.active_ms = times
+            stream.set_consumer_times(found.times)
     except (msgspec.MsgspecError, KeyError, ValueError) as error:
         raise MalformedMessageError(f"an encoded stream is damaged: {error}") from None
     return stream

@@ -81,6 +81,11 @@ def split_tags(data: bytes) -> tuple[bytes, bytes]:
     return _split(data, 1) if type(data) is Encoded and data[:1] == bytes((_CODE,)) else (data, b"")
 
 
+def value_offset(data: bytes) -> int:
+    """Return where the type code follows the tags in an `Encoded` that is not empty. It is 0 without tags."""
+    return 1 + _SIZE_BYTES + int.from_bytes(data[1 : 1 + _SIZE_BYTES]) if data[0] == _CODE else 0
+
+
 def _split(data: bytes, offset: int) -> tuple[bytes, bytes]:
     begin = offset + _SIZE_BYTES
     end = begin + int.from_bytes(data[offset:begin])

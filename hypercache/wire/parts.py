@@ -20,12 +20,16 @@ PART_HEAD_MAX_BYTES: Final = 512
 
 
 class Pieces:
-    """A payload as several buffers, because copying a large one would block. The first holds the whole extension."""
+    """A payload as several buffers, because copying a large one would block. The first holds the whole extension.
 
-    __slots__ = ("_size", "pieces")
+    With ``is_slow``, it is fragmented even if it fits into a frame, so that its receiver may take several steps for it.
+    """
 
-    def __init__(self, *pieces: bytes) -> None:
+    __slots__ = ("_size", "is_slow", "pieces")
+
+    def __init__(self, *pieces: bytes, is_slow: bool = False) -> None:
         self.pieces = pieces
+        self.is_slow = is_slow
         self._size = sum(map(len, pieces))
 
     def __len__(self) -> int:
@@ -39,6 +43,11 @@ Payload = bytes | Pieces
 def joined(payload: Payload) -> bytes:
     """Return a payload as one buffer."""
     return b"".join(payload.pieces) if isinstance(payload, Pieces) else payload
+
+
+def needs_fragments(payload: Payload, frame_bytes: int) -> bool:
+    """Return whether a payload is fragmented on a link whose frames have at most ``frame_bytes``."""
+    return len(payload) > frame_bytes or (type(payload) is Pieces and payload.is_slow)
 
 
 def cut(payload: Pieces, transfer: int, stream: int, part_bytes: int) -> Iterator[bytes]:

@@ -765,6 +765,10 @@ cdef class Table:
         self.account(used)
         self.garbage.append(tree)
 
+    def free_later(self, value not None):
+        """Have `release` free a large value that no record holds."""
+        self.lazy_free.append(value)
+
     def release(self, int limit):
         """Do one step of background freeing or of restoring after a flush. Return False if there is nothing to do."""
         cdef DetachedTree tree

@@ -22,6 +22,7 @@ from hypercache.net.peers.handshake import HANDSHAKE_TYPES, HelloUnsupportedErro
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.protocol_errors import FRAME_ERRORS, FrameError, unknown_type
 from hypercache.net.peers.responder import Responder
+from hypercache.net.streams._preparation import PreparedMessages
 from hypercache.wire import ErrorCode, events
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION
@@ -47,7 +48,7 @@ class Dispatcher:
         responder: sends the link's responses.
     """
 
-    __slots__ = ("_context", "_factory", "_link", "_now_ms", "_served_unauthenticated", "responder")
+    __slots__ = ("_context", "_factory", "_link", "_now_ms", "_prepared", "_served_unauthenticated", "responder")
 
     def __init__(self, link: PeerLink) -> None:
         self._context = link.factory.context_class
@@ -55,13 +56,14 @@ class Dispatcher:
         self._link = link
         self._factory = link.factory
         self._now_ms = 0
+        self._prepared = PreparedMessages(link)
         # Set once an unauthenticated request has been served. The peer is then permanently a base peer.
         self._served_unauthenticated = False
 
     @property
     def pending(self) -> int:
         """The number of responses that are not ready or are queued after one that is not."""
-        return self.responder.pending
+        return self.responder.pending + len(self._prepared)
 
     def dispatch(self, received: list[Any], now_ms: int) -> None:
         """Handle the events of one read. Stops early if the link ends."""
@@ -390,7 +392,7 @@ class Dispatcher:
             self.responder.refuse(FrameError(event.type, error.code, f"malformed message: {error}"), extension)
             link.close_after_pending(str(error))
         else:
-            if complete is not None:
+            if complete is not None and not self._prepared.delays(complete):
                 self._dispatch_extended([complete], 0)
 
     def _receive_on_stream(self, event: events.Extended) -> Stream | None:

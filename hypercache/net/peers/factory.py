@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from hypercache.net.metrics import MessageMetrics
     from hypercache.net.peers.handler_registry import Router
     from hypercache.net.peers.handshake import HandshakePolicy
+    from hypercache.net.streams._preparation import Prepare
     from hypercache.net.tracing import Tracer
     from hypercache.wire import Message
 
@@ -86,6 +87,7 @@ class PeerFactory(Factory):
         links: the open links, oldest first.
         before_responses: called when a read has been fully dispatched, before its responses are written.
         after_read: called after each read, before its responses are written.
+        prepare: returns a member's reassembled message as it is handled, and the steps that must run first, if any.
         last_response: the response most recently encoded for a base peer.
         last_frame: the encoding of that response.
     """
@@ -106,6 +108,7 @@ class PeerFactory(Factory):
         tracer: Tracer | None = None,
         before_responses: Callable[[], None] | None = None,
         after_read: Callable[[], None] | None = None,
+        prepare: Prepare | None = None,
     ) -> None:
         self.router = router
         self.metrics = metrics
@@ -124,6 +127,7 @@ class PeerFactory(Factory):
         self.links: dict[PeerLink, None] = {}
         self.before_responses = before_responses or _nothing
         self.after_read = after_read or _nothing
+        self.prepare = prepare
         # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
         self._non_members: set[PeerLink] = set()

@@ -39,10 +39,13 @@ from hypercache.wire.messages import KeepAlive
 from hypercache.wire.seals import Sealer, Unsealer
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.python.failure import Failure
 
     from hypercache.errors import WireError
     from hypercache.net.peers.factory import PeerFactory
+    from hypercache.wire.events import Extended
     from hypercache.wire.messages import Hello, HelloReply
 
 _log = Logger()
@@ -413,13 +416,20 @@ class PeerLink(SendingLink):
 
     def receive_frames(self, frames: list[Any]) -> None:
         """Like `receive`, for frames that have passed through the layers: the core declined them, or a layer delayed them."""
+        self._receive_with(self._dispatcher.dispatch_frames, frames)
+
+    def receive_prepared(self, event: Extended) -> None:
+        """Like `receive`, for a reassembled message that was delayed (`hypercache.net.streams._preparation`)."""
+        self._receive_with(self._dispatcher.dispatch, [event])
+
+    def _receive_with(self, dispatch: Callable[[list[Any], int], None], received: list[Any]) -> None:
         if self.ended:
             return
         factory, outgoing = self.factory, self.outgoing
         self.exchanges.now = factory.clock.seconds()
         outgoing.batching = True
         try:
-            self._dispatcher.dispatch_frames(frames, int(factory.wall() * 1000))
+            dispatch(received, int(factory.wall() * 1000))
             factory.before_responses()
         finally:
             outgoing.batching = False

@@ -20,7 +20,7 @@ from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
 from hypercache.wire.header import LONG_TYPES, length_limits
 from hypercache.wire.messages import Busy, Heartbeat, HeartbeatResponse
-from hypercache.wire.parts import Payload, Pieces, joined
+from hypercache.wire.parts import Payload, Pieces, joined, needs_fragments
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -111,9 +111,10 @@ class SendingLink(Protocol):
 
     def carries(self, message_type: int) -> int:
         """Return the maximum payload size for a type in bytes, with fragmentation if the peer supports streams."""
-        if message_type in LONG_TYPES and self.extended and self.capabilities & Capability.MULTIPLEXING:
-            return max(self.max_message, self.longest[message_type])
-        return self.longest[message_type]
+        return max(self.max_message if self._can_fragment(message_type) else 0, self.longest[message_type])
+
+    def _can_fragment(self, message_type: int) -> bool:
+        return bool(message_type in LONG_TYPES and self.extended and self.capabilities & Capability.MULTIPLEXING)
 
     def check_size(self, message_type: int, size: int) -> None:
         """Check a payload size against the peer's limit. The peer would close the link on an oversized frame.
@@ -241,9 +242,12 @@ class SendingLink(Protocol):
         count = len(payloads)
         timeout = self.factory.settings.bulk_timeout
         size = max(map(len, payloads))
+        frame_bytes = self.longest[message_type]
+        is_large = self.extended and size > frame_bytes
         if size > TRANSFER_PART_BYTES:
-            payloads = [joined(payload) if len(payload) <= self.longest[message_type] else payload for payload in payloads]
-        is_large = self.extended and size > self.longest[message_type]
+            can_fragment = self._can_fragment(message_type)
+            payloads = [each if can_fragment and needs_fragments(each, frame_bytes) else joined(each) for each in payloads]
+            is_large = is_large or any(type(each) is Pieces for each in payloads)
         if is_large:
             timeout += transfer_seconds(self.departures.waiting_bytes + sum(map(len, payloads)))
         self._expect(message_type, first, response_type, sink, timeout, count)
@@ -325,7 +329,7 @@ class SendingLink(Protocol):
         """
         if not self.connected_now:
             return
-        if len(payload) > self.longest[message_type]:
+        if needs_fragments(payload, self.longest[message_type]):
             self.departures.put(message_type, payload)
         elif message_type in URGENT_TYPES:
             self.outgoing.put_urgent((message_type, payload))
@@ -334,7 +338,7 @@ class SendingLink(Protocol):
 
     def _put_on(self, stream: Stream | None, message_type: int, payload: Payload) -> None:
         """Queue a version 0x02 payload on ``stream``. Use `put_frame` if that is None or the payload exceeds one frame."""
-        if stream is not None and len(payload) <= self.longest[message_type]:
+        if stream is not None and not needs_fragments(payload, self.longest[message_type]):
             stream.put(message_type, payload)  # type: ignore[arg-type]
         else:
             self.put_frame(message_type, payload)

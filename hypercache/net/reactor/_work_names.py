@@ -26,7 +26,7 @@ WORK: Final = {
     "snapshot": "persistence.stores.saver persistence.stores.snapshot",
     "log-write": "persistence roles.wiring.persistence",
     "backup": "resp.snapshots store.rdb_snapshot",
-    "replication": "replication",
+    "replication": "replication values._decoded_ahead",
     "repair": "replication.sync",
     "handover": "replication.sync.handover replication.sync.handover_source replication.sync.failover",
     "slot-table": "ring replication.ring_view",
@@ -45,7 +45,7 @@ WORK: Final = {
     "plugin-json": "json_documents",
     "plugin-filters": "filters",
 }
-"""The modules and packages of `hypercache` that do each kind of work. Those that all kinds use, such as `values`, have no name."""
+"""The modules and packages of `hypercache` that do each kind of work. Those that all kinds use, such as `slots`, have no name."""
 
 _BY_MODULE: Final = {f"hypercache.{module}": name for name, modules in WORK.items() for module in modules.split()}
 _PLUGINS: Final = "hypercache.plugins."

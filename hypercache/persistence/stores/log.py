@@ -16,12 +16,14 @@ from twisted.logger import Logger
 
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
-from hypercache.changes.outbox import Change, Outbox
+from hypercache.changes.outbox import COPIED, Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
 from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
 from hypercache.persistence.stores._limits import (
+    PERSIST_ARRIVALS_MAX_BYTES,
     PERSIST_BATCH_BYTES,
+    PERSIST_RECEIVED_STRING_BYTES,
     PERSIST_RELOCATIONS_MAX_BYTES,
     PERSIST_RETRY_SECONDS,
     PERSIST_SYNC_SECONDS,
@@ -38,7 +40,8 @@ if TYPE_CHECKING:
     from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
-    from hypercache.store.replica import Record
+    from hypercache.store.operation_log import Delta
+    from hypercache.store.replica import Arrival, Record
 
 _log = Logger()
 NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is full: this command may not be durable"
@@ -48,7 +51,7 @@ NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is 
 class _Pending:
     """The unwritten changes of one store."""
 
-    __slots__ = ("corrected", "dropped", "flushed", "keys", "placed", "store")
+    __slots__ = ("arrivals", "arrivals_bytes", "corrected", "dropped", "flushed", "keys", "placed", "store")
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -58,6 +61,8 @@ class _Pending:
         # After a clock correction, the stamp above which earlier records are invalid; 0 for none.
         self.corrected = 0
         self.placed: dict[bytes, int] = {}  # the keys that `StoreLog._head` has a move to, with its stamp
+        self.arrivals: dict[bytes, Arrival] = {}
+        self.arrivals_bytes = 0  # including those that were replaced
 
 
 class StoreLog(Sink):
@@ -97,6 +102,7 @@ class StoreLog(Sink):
         self._journal_waiters: list[Callable[[str | None], None]] = []
         # The write in progress, and the callbacks that wait for it.
         self._batch: bytes | None = None
+        self._is_slow = False  # whether it is too large to be written on the event loop (`Batch.is_slow`)
         self._awaited: list[Callable[[str | None], None]] = []
         self._sync_waiters: list[Callable[[str | None], None]] = []
         self._rotation_waiters: list[Callable[[int, str], None]] = []
@@ -157,6 +163,13 @@ class StoreLog(Sink):
         self._acknowledged.forget(name, key)
         self._acknowledged.record_sent(move.target.name, move.new_key, move.stamp, is_full_value=True)
         target.placed[move.new_key] = move.stamp
+
+    def value_arrived(self, store: Store, key: bytes, arrival: Arrival) -> None:
+        """Keep the serialized form until the next batch."""
+        pending = self._pending_of(store)
+        if pending.arrivals_bytes < PERSIST_ARRIVALS_MAX_BYTES:
+            pending.arrivals[key] = arrival
+            pending.arrivals_bytes += len(arrival.data)
 
     def swapping(self, swap: Swap) -> bool:
         """Begin the next batch with the waiting changes of two stores, and their swap."""
@@ -280,8 +293,8 @@ class StoreLog(Sink):
 
     # Writing
 
-    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]], copies: bytes) -> bytes | None:
-        """Return the batch for a set of changes, or None if there is nothing to write."""
+    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]], copies: bytes) -> Batch:
+        """Return the batch for a set of changes."""
         stores = {store.name: store for store in self._stores()} if levels else {}
         batch = Batch()
         if not self._changes.script_suspended():
@@ -292,7 +305,7 @@ class StoreLog(Sink):
         _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged)
         if copies:
             batch.copies(copies)
-        return batch.take() if batch.count else None
+        return batch
 
     def _add_incarnations(self, batch: Batch, stores: Iterable[Store | None]) -> None:
         """Mark the creation of the stores that are new to the log."""
@@ -323,8 +336,20 @@ class StoreLog(Sink):
             return False
         self._pending, self._copies = held, b"" if copies else self._copies
         self._awaited, self._waiting = self._waiting, []
-        self._batch = self._encode_changes(generation, levels, copies)
+        batch = self._encode_changes(generation, levels, copies)
+        if batch.is_slow:
+            self._busy = True
+            self._journal.run(batch.take, self._framed)
+        elif batch.count:
+            self._batch = batch.take()
         return True
+
+    def _framed(self, batch: bytes, error: BaseException | None) -> None:
+        if error is not None:
+            self._fail(error)
+            return
+        self._busy, self._batch, self._is_slow = False, batch, True
+        self._advance()
 
     def _advance(self) -> None:
         """Run the next operations until one has to wait for the disk."""
@@ -361,6 +386,9 @@ class StoreLog(Sink):
         elif self._fsync == ALWAYS:
             self._busy = True
             self._journal.write(segments, batch, self._written)
+        elif self._is_slow:
+            self._busy = True
+            self._journal.run(partial(segments.append_unsynced, batch), self._written)
         else:
             error: BaseException | None = None
             try:
@@ -378,7 +406,7 @@ class StoreLog(Sink):
         """Handle the result of writing a batch."""
         if error is None:
             self.batches += 1
-            self._batch = None
+            self._batch, self._is_slow = None, False
             if self.full:
                 self.full = False
                 self.fault = ""
@@ -546,7 +574,7 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
         # A flush may have removed the base of a deadline change, but not its result.
         if change.follows > store.floor and change.stamp == stamp and record.size > PERSIST_DEADLINE_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
-        elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
+        elif not large or not _add_large(batch, pending, name, key, change, record, acknowledged.of(store.name, key)):
             batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
         if large:
             acknowledged.record_sent(store.name, key, stamp, is_full_value=True)
@@ -559,13 +587,28 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
         batch.delete(name, key, stamp, store.vector_of(key, stamp))
 
 
-def _add_deltas(batch: Batch, store: Store, name: bytes, key: bytes, record: Record, logged_stamp: int) -> bool:
-    """Log a large value as the commands applied since its logged version. Return False if those are unknown or too large."""
-    if not logged_stamp or store.conflict_resolver is not None:
+def _add_large(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, record: Record, logged_stamp: int) -> bool:
+    """Log a large value without serializing it. Return False if that is not possible.
+
+    It is logged as the commands since its logged version, or since the version that has arrived from another node.
+    """
+    store, arrival = pending.store, pending.arrivals.get(key)
+    if store.conflict_resolver is not None:
         return False
-    deltas = store.operation_log.deltas(key, logged_stamp, record.stamp, merged=True)
-    if deltas is None or sum([len(commands) for _, _, commands in deltas]) >= record.size:
-        return False
-    for each in deltas:
+    deltas = _deltas_since(store, key, record, logged_stamp)
+    if deltas is None and arrival is not None:
+        deltas = [] if arrival.stamp == record.stamp else _deltas_since(store, key, record, arrival.stamp)
+        if deltas is not None:
+            batch.put_received(name, key, *arrival, is_string=False)
+    if deltas is None and change is COPIED and type(record.held) is bytes and record.size >= PERSIST_RECEIVED_STRING_BYTES:
+        batch.put_received(name, key, record.held, record.deadline, record.stamp, is_string=True)
+        return True
+    for each in deltas or ():
         batch.put_delta(name, key, record.deadline, each)
-    return True
+    return deltas is not None
+
+
+def _deltas_since(store: Store, key: bytes, record: Record, stamp: int) -> list[Delta] | None:
+    """Return the commands that lead from a stamp to a record, or None if they are unknown or too large."""
+    deltas = store.operation_log.deltas(key, stamp, record.stamp, merged=True) if stamp else None
+    return None if deltas is None or sum([len(commands) for _, _, commands in deltas]) >= record.size else deltas

@@ -82,10 +82,11 @@ _LAYOUT: Final = ReplicateData.LAYOUT
 class Batch:
     """Builder for the frames of one batch."""
 
-    __slots__ = ("_pieces", "count", "size")
+    __slots__ = ("_pieces", "count", "is_slow", "size")
 
     def __init__(self) -> None:
-        self._pieces: list[bytes] = []
+        self._pieces: list[Any] = []  # frames, or the functions that return those of `put_received`
+        self.is_slow = False  # whether `take` has a large value to copy. Another thread may call it
         self.count = self.size = 0  # number of records, and their size in bytes
 
     def take(self) -> bytes:
@@ -95,19 +96,32 @@ class Batch:
 
     def take_frames(self) -> bytes:
         """Return the frames so far. The batch continues."""
-        data = b"".join(self._pieces)
-        self._pieces, self.size = [], 0
+        data = b"".join([each() if callable(each) else each for each in self._pieces] if self.is_slow else self._pieces)
+        self._pieces, self.size, self.is_slow = [], 0, False
         return data
 
     def put(self, store: bytes, key: bytes, value: bytes, deadline: int, stamp: int, vector: dict[int, int] | None = None) -> None:
         """Add a record, with its version vector if it has one. Values over `PERSIST_PART_BYTES` are split into chunks."""
         ttl = ttl_of(deadline, stamp)
-        if len(value) > PERSIST_PART_BYTES:
+        if len(value) > PERSIST_PART_BYTES or vector is not None or type(value) is not bytes:
             self._put_parts(set_message(store.decode(), key, value, ttl), stamp, vector)
-        elif vector is not None or type(value) is not bytes:
-            self._add_extended(set_message(store.decode(), key, value, ttl), stamp, More(vector) if vector is not None else None)
         else:
             self._add(_SET, ttl, store, key, value, stamp)
+
+    def put_received(self, store: bytes, key: bytes, data: bytes, deadline: int, stamp: int, *, is_string: bool) -> None:
+        """Like `put`, for a large value from another node. Its frames are made only by `take`."""
+        message = replace(set_message(store.decode(), key, b"" if is_string else Encoded(), ttl_of(deadline, stamp)), value=data)
+        own = Batch()
+        own.count = self.count
+
+        def frames() -> bytes:
+            own._put_parts(message, stamp, None)
+            return own.take()
+
+        self._pieces.append(frames)
+        self.count += -(-len(data) // PERSIST_PART_BYTES)
+        self.size += len(data)
+        self.is_slow = True
 
     def put_pieces(
         self,
@@ -242,6 +256,9 @@ class Batch:
 
     def _put_parts(self, message: ReplicateData, stamp: int, vector: dict[int, int] | None) -> None:
         first, size = self.count, len(message.value)
+        if size <= PERSIST_PART_BYTES:
+            self._add_extended(message, stamp, None if vector is None else More(vector))
+            return
         # Avoid copying the large value until it is framed.
         view: Any = memoryview(message.value)
         for offset in range(0, size, PERSIST_PART_BYTES):

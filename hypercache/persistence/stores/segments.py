@@ -131,7 +131,8 @@ class StoreSegments(SegmentedLog):
 
     def append_unsynced(self, batch: bytes) -> None:
         """Append a batch without syncing. Raises DiskFullError, with nothing written, if it does not fit."""
-        data = batch + LogBatch(self._durable).encode_frame()
+        # Unlike `+`, this lets other threads run while it copies a large batch.
+        data = b"".join((batch, LogBatch(self._durable).encode_frame()))
         # Every batch passes here, and `_translate_errors` would cost as much as the write.
         try:
             full = self._add(data)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, succeed
 
 from hypercache.changes import apply
+from hypercache.changes._large_values import LargeValues
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_batches import count_in_batch
-from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import milliseconds_of, ttl_of
 from hypercache.changes.unit_applier import apply_unit, check_unit
 from hypercache.changes.units import Part as Change
@@ -23,7 +23,6 @@ from hypercache.remote.local_cluster import require_pair
 from hypercache.remote.messages import Finding, Receipt, stamp_bytes
 from hypercache.remote.standby.findings import answer_query, note_conflicts
 from hypercache.resp.remotes import FULL, HELD
-from hypercache.values import Encoded
 from hypercache.wire import Extension, More, Operation
 from hypercache.wire.messages import ReplicateData
 
@@ -64,8 +63,8 @@ def accepting_remote(cluster: LocalCluster, unit: Unit) -> Remote:
 class Receiver:
     """Applies parts.
 
-    A large value can stall a node, which must then confirm its view. Parts wait for that, as commands do. If they were refused, the
-    source would send the value again and cause the next stall.
+    A node that has stalled must confirm its view. Parts wait for that, as commands do. If they were refused, the source would send
+    their values again, which may cause the next stall.
 
     Attributes:
         partial_ms: the latest `Unit.cut_ms` of a partial unit that was applied here.
@@ -83,20 +82,26 @@ class Receiver:
         self._source = 0, 0, 0  # the pair, the epoch and `Remote.resumes`. Within those, the source's ring version only increases
         self._ring_version = 0  # the source's highest so far. A replaced primary has a lower one
         self._positions: dict[int, tuple[int, int]] = {}  # by source node: its session, and the last unit with a part for this node
-        self._waiting: deque[tuple[Part, float, Deferred[Any]]] = deque()  # with the time of arrival; the senders' windows limit it
+        # With the time of arrival and the steps that decode large values. The senders' windows limit it.
+        self._waiting: deque[tuple[Part, float, Iterator[None], Deferred[Any]]] = deque()
 
     def receive(self, part: Part) -> Deferred[Receipt]:
         """Apply a part. The Deferred fails with RemoteError."""
         turn: Deferred[Any] = Deferred()
-        turn.addCallback(lambda _: self._apply(part))
-        self._waiting.append((part, self._cluster.clock.seconds(), turn))
+        values = LargeValues(self._cluster.keyspace)
+        changes = [(section, list(_changes_of(section, values))) for section in part.unit.sections]
+        turn.addCallback(lambda _: self._apply(part, changes))
+        self._waiting.append((part, self._cluster.clock.seconds(), values.steps() or iter(()), turn))
         if len(self._waiting) == 1:
             self._apply_waiting()
         return turn
 
     def _apply_waiting(self) -> None:
         while self._waiting:
-            part, arrived_at, turn = self._waiting[0]
+            part, arrived_at, steps, turn = self._waiting[0]
+            if next(steps, True) is None:
+                self._cluster.clock.callLater(0, self._apply_waiting)
+                return
             if self._scripts.suspended:
                 self._scripts.after(self._apply_waiting)
                 return
@@ -115,11 +120,10 @@ class Receiver:
         is_overdue = cluster.clock.seconds() > since + REMOTE_REPLICAS_SECONDS
         return cluster.is_current and cluster.ring.committed.version == ring_version and not is_overdue
 
-    def _apply(self, part: Part) -> Deferred[Receipt]:
+    def _apply(self, part: Part, changes: list[tuple[Section, list[Change]]]) -> Deferred[Receipt]:
         unit, keyspace, now_ms = part.unit, self._cluster.keyspace, self._cluster.now_ms()
         keyspace.advance(now_ms)
         self._check(part)
-        changes = [(section, list(_changes_of(section))) for section in unit.sections]
         self._require(check_unit(self._applier, [each for _, some in changes for each in some], unit.cut_ms, now_ms))
         findings = [self._apply_section(section, some, unit) for section, some in changes]
         if unit.is_partial:
@@ -212,7 +216,7 @@ class Receiver:
         return result
 
 
-def _changes_of(section: Section) -> Iterator[Change]:
+def _changes_of(section: Section, values: LargeValues) -> Iterator[Change]:
     """Yield a section's records as the changes of a member's unit."""
     name = section.store
     if section.floor:
@@ -226,6 +230,5 @@ def _changes_of(section: Section) -> Iterator[Change]:
             extension = Extension(stamp=stamp, more=More(follows=int.from_bytes(each.base)))
             yield Change(ReplicateData(Operation.APPLY, ttl, name, each.key, each.data), extension)
         else:
-            yield Change(
-                set_message(name, each.key, Encoded(each.data) if each.is_typed else each.data, ttl), Extension(stamp=stamp)
-            )
+            operation, value = (Operation.SET_TYPED, values.add(each.data)) if each.is_typed else (Operation.SET, each.data)
+            yield Change(ReplicateData(operation, ttl, name, each.key, value), Extension(stamp=stamp))

@@ -24,6 +24,7 @@ from hypercache.replication.stream._relocations import Relocations
 from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
 from hypercache.replication.stream.retries import backoff_ms
+from hypercache.wire.parts import needs_fragments
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -258,7 +259,7 @@ class UnitFeed(Feed):
         unit.fragmented = {number for number in unit.fragmented if number in self.window.requests}
         while unit.requests and self.window.is_open:
             operation, _, payload = unit.requests[0]
-            is_fragmented = len(payload) > self.frame_bytes
+            is_fragmented = needs_fragments(payload, self.frame_bytes)
             # Other frames overtake fragments, so the commit waits for them. The member reassembles only a few messages at a time.
             if unit.fragmented and (operation == UNIT or is_fragmented):
                 break

@@ -11,6 +11,7 @@ from msgspec import convert
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
+from hypercache.changes._large_values import prepare
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.dialer import Dialer
@@ -142,6 +143,7 @@ class ClusterPort:
             tracer=tracer,
             before_responses=None if control is None else control.turn,
             after_read=after_read if replication is None else replication.changes.dispatch_if_changed,
+            prepare=None if replication is None else partial(prepare, keyspace),
         )
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False

@@ -1,0 +1,56 @@
+"""Replaces the large values in a received message by their `DecodedAhead`, so that applying the message takes little time."""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from hypercache.changes.record_codec import TYPED
+from hypercache.core import COMPILED
+from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
+from hypercache.wire import Operation
+from hypercache.wire.messages import QuorumRecords, QuorumWrite, ReplicateData
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.store import Keyspace
+    from hypercache.wire import Message
+
+if COMPILED:
+    from hypercache.core import _compiled
+
+_SETS_TYPED: Final = (Operation.SET_TYPED, Operation.SET_TYPED | Operation.PART)
+
+
+class LargeValues:
+    """The large values of one message. They may be applied once `steps` is exhausted."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._steps: list[Iterator[None]] = []
+
+    def add(self, data: bytes) -> Any:
+        """Return what stands for a serialized value that is not a plain string: its `DecodedAhead`, or itself."""
+        if not (COMPILED and is_slow_to_decode(data)):
+            return data
+        value = DecodedAhead(data, self._keyspace.free_later)
+        self._steps.append(value.steps(_compiled))
+        return value
+
+    def steps(self) -> Iterator[None] | None:
+        """Return the steps that decode the values, or None if there are none."""
+        return chain(*self._steps) if self._steps else None
+
+
+def prepare(keyspace: Keyspace, message: Message) -> tuple[Message, Iterator[None] | None]:
+    """Return a message to handle instead of a member's, and the steps that must run first, if any."""
+    values = LargeValues(keyspace)
+    if isinstance(message, ReplicateData) and message.operation in _SETS_TYPED:
+        message = replace(message, value=values.add(message.value))
+    elif isinstance(message, QuorumWrite | QuorumRecords):
+        records = (replace(each, value=values.add(each.value)) if each.kind == TYPED else each for each in message.records)
+        message = replace(message, records=tuple(records))
+    return message, values.steps()

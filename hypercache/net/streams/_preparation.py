@@ -1,0 +1,63 @@
+"""Delays a reassembled message until slow work on it is done, in steps between which the event loop runs.
+
+Other frames overtake fragments anyway, so to its sender and its handler the message only seems to have arrived later.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from hypercache.wire.events import Extended
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.wire import Message
+
+    Prepare = Callable[[Message], tuple[Message, Iterator[None] | None]]
+
+
+class PreparedMessages:
+    """The reassembled messages of one link that wait for their steps, or for those of an earlier one.
+
+    They count towards the reassembly budget.
+    """
+
+    __slots__ = ("_link", "_queue")
+
+    def __init__(self, link: PeerLink) -> None:
+        self._link = link
+        self._queue: deque[tuple[Extended, Iterator[None]]] = deque()
+
+    def __len__(self) -> int:
+        return len(self._queue)
+
+    def delays(self, event: Extended) -> bool:
+        """Return False if a message must be handled now. Otherwise it is passed to `PeerLink.receive_prepared` later."""
+        factory = self._link.factory
+        if factory.prepare is None or not self._link.member:
+            return False
+        message, steps = factory.prepare(event.message)
+        if steps is None and not self._queue:
+            return False
+        if not self._queue:
+            factory.clock.callLater(0, self._step)
+        self._queue.append((Extended(message, event.extension, event.size), steps or iter(())))
+        factory.parts.held += event.size
+        return True
+
+    def _step(self) -> None:
+        link, (event, steps) = self._link, self._queue[0]
+        is_done = True
+        try:
+            is_done = link.ended or next(steps, True) is True
+        finally:
+            if is_done:
+                self._queue.popleft()
+                link.factory.parts.held -= event.size
+            if self._queue:
+                link.factory.clock.callLater(0, self._step)
+            if is_done:
+                link.receive_prepared(event)

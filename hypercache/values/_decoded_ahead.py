@@ -1,0 +1,177 @@
+"""Decodes a large value from another node in steps, before it is applied. The inverse of `hypercache.values._pieces`."""
+
+from __future__ import annotations
+
+from functools import cache
+from io import BytesIO
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.errors import MalformedMessageError
+from hypercache.limits import KIB, MIB
+from hypercache.values import blobs
+from hypercache.values._pieces import array_header
+from hypercache.values._versions import BATCH_MAX_COUNT, PIECE_BYTES
+from hypercache.values.expiring_hashes import EXPIRING_HASH, ExpiringHash, expire_at
+from hypercache.values.hashes import Hash
+from hypercache.values.members import cost_of
+from hypercache.values.registry import BUILT_IN_CODE_MAX
+from hypercache.values.streams import STREAM, Consumer, Id, Node, Pending, Stream
+from hypercache.values.strings import STRING
+from hypercache.values.tags import value_offset
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+_COPIED_MIN_BYTES: Final = 4 * MIB
+"""Decoding a blob or a tagged string only copies it, which is slow from this size on."""
+
+_OBJECTS_STEP_BYTES: Final = 64 * KIB
+"""The input of one step that creates a Python object for each element."""
+
+_decoder_of: Final = cache(msgspec.msgpack.Decoder)
+
+
+def is_slow_to_decode(data: bytes) -> bool:
+    """Return whether a serialized value that is not a plain string should be decoded ahead. That of a plug-in cannot be."""
+    if len(data) <= PIECE_BYTES or (offset := value_offset(data)) >= len(data):
+        return False
+    return len(data) > _COPIED_MIN_BYTES if data[offset] in (STRING.code, blobs.BLOB.code) else data[offset] <= BUILT_IN_CODE_MAX
+
+
+class DecodedAhead:
+    """Stands for an `Encoded` in a received message.
+
+    Args:
+        data: the serialized value with its tags, for which `is_slow_to_decode` holds.
+        free: frees a value in steps. It gets the decoded value if that is not taken.
+    """
+
+    __slots__ = ("_free", "_is_complete", "_value", "data")
+
+    def __init__(self, data: bytes, free: Callable[[Any], None]) -> None:
+        self.data: Final = data
+        self._free = free
+        self._value: Any = None
+        self._is_complete = False
+
+    def __len__(self) -> int:
+        return len(self.data)
+
+    def __del__(self) -> None:
+        if self._value is not None:
+            self._free(self._value)
+
+    def steps(self, core: Any) -> Iterator[None]:
+        """Decode the value, with the module of the compiled core. Damaged input only ends the steps."""
+        offset = value_offset(self.data)
+        code, reader = self.data[offset], _Reader(self.data, offset + 1, core.skip_items)
+        try:
+            for value in _STEPS[code](reader) if code in _STEPS else core.decode_large_in_steps(self.data, offset):
+                self._value = value
+                yield None
+        except (MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError):
+            return
+        self._is_complete = True
+
+    def take(self) -> Any:
+        """Return the value without its tags, once. Otherwise, and if the steps have failed, return None."""
+        value = self._value if self._is_complete else None
+        if value is not None:
+            self._value = None
+        return value
+
+
+class _Reader:
+    """Reads MessagePack items one after another."""
+
+    def __init__(self, data: bytes, position: int, skip: Callable[[bytes, int, int, int, int], tuple[int, int]]) -> None:
+        self.data, self.position, self._skip = data, position, skip
+
+    def array(self) -> int:
+        """Enter an array, and return its length."""
+        first = self.data[self.position]
+        size = 0 if first & 0xF0 == 0x90 else {0xDC: 2, 0xDD: 4}[first]
+        self.position += 1 + size
+        return int.from_bytes(self.data[self.position - size : self.position]) if size else first & 0x0F
+
+    def item(self, kind: Any) -> Any:
+        """Read one item."""
+        return next(self.batches(1, kind))[0]
+
+    def batches(self, count: int, kind: Any, width: int = 1) -> Iterator[list[Any]]:
+        """Read ``count`` groups of ``width`` items, as flat lists."""
+        while count:
+            start = self.position
+            self.position, found = self._skip(self.data, start, width, min(count, BATCH_MAX_COUNT), _OBJECTS_STEP_BYTES)
+            count -= found
+            yield _decoder_of(list[kind]).decode(array_header(found * width) + self.data[start : self.position])
+
+    def end(self) -> None:
+        """Raise ValueError if input is left."""
+        if self.position != len(self.data):
+            raise ValueError("data follows the value")
+
+
+# Each of these yields the value as far as it is built. They may refuse unusual input, which is then decoded in one step.
+
+
+def _string(reader: _Reader) -> Iterator[bytes | None]:
+    copy, view = BytesIO(), memoryview(reader.data)
+    for start in range(reader.position, len(view), MIB):
+        copy.write(view[start : start + MIB])
+        yield None
+    yield copy.getvalue()
+
+
+def _expiring_hash(reader: _Reader) -> Iterator[Hash]:
+    value, parts, count = Hash(), reader.array(), reader.array()
+    for batch in reader.batches(count // 2, bytes, 2):
+        value.update(zip(batch[::2], batch[1::2], strict=True))
+        value.size += cost_of(batch)
+        yield value
+    if (parts, count, reader.array()) != (2, 2 * len(value), len(value)):
+        raise ValueError("the fields and the deadlines do not match")
+    fields = iter(value)
+    for batch in reader.batches(len(value), int):
+        for deadline, field in zip(batch, fields, strict=False):
+            if deadline > 0:
+                expire_at(value, field, deadline)
+        if isinstance(value, ExpiringHash):
+            # This sorts the first deadlines, and `expire_at` then keeps the order.
+            _ = value.soonest
+        yield value
+    reader.end()
+    if not isinstance(value, ExpiringHash):
+        raise MalformedMessageError("no field has a deadline")
+
+
+def _stream(reader: _Reader) -> Iterator[Stream]:
+    stream, has_times = Stream(), {5: False, 6: True}[reader.array()]
+    stream.last_id, stream.deleted_id, stream.added = reader.item(Id), reader.item(Id), reader.item(int)
+    for nodes in reader.batches(reader.array(), Node):
+        stream.fill(nodes)
+        yield stream
+    for _ in range(reader.array()):
+        if reader.array() != 5:
+            raise ValueError("a group has other fields")
+        group = stream.create_group(reader.item(bytes), reader.item(Id), reader.item(int))
+        for name, seen_ms in reader.item(list[tuple[bytes, int]]):
+            group.consumers[name] = Consumer(seen_ms)
+        for batch in reader.batches(reader.array(), tuple[Id, Pending]):
+            for entry, pending in batch:
+                group.deliver(entry, pending.consumer, pending)
+            yield stream
+    if has_times:
+        stream.set_consumer_times(reader.item(list[tuple[int, int]]))
+    reader.end()
+    yield stream
+
+
+_STEPS: Final[dict[int, Callable[[_Reader], Iterator[Any]]]] = {
+    STRING.code: _string,
+    EXPIRING_HASH.code: _expiring_hash,
+    STREAM.code: _stream,
+    blobs.BLOB.code: lambda reader: blobs.decode_in_steps(reader.data, reader.position),
+}
