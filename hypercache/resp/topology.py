@@ -30,6 +30,7 @@ class TopologyNode(msgspec.Struct, frozen=True):
     is_suspected: bool = False  # this node suspects it
     is_linked: bool = True  # a link to it is up; always True for this node
     plain_port: int = 0  # for this node, the standalone port if cluster clients use a separate port; otherwise 0
+    replica_of: int = 0  # the primary of an unsharded store, if this node is one of its live replicas; otherwise 0
 
 
 class TopologyLink(msgspec.Struct, frozen=True):

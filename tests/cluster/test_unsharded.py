@@ -74,7 +74,7 @@ def test_cluster_clients_see_all_slots_of_an_unsharded_store_at_its_primary() ->
     cluster = SimulatedCluster(3)
     sharded = cluster.ask(2, "CLUSTER", "SLOTS")
     cluster.set_sharding("off")
-    [(first, last, (host, *_))] = cluster.ask(2, "CLUSTER", "SLOTS")
+    [(first, last, (host, *_), *_)] = cluster.ask(2, "CLUSTER", "SLOTS")
     assert (first, last, host) == (0, SLOTS - 1, b"10.0.0.%d" % cluster.primary())
     assert cluster.client(2, 1).ask("CLUSTER", "SLOTS") == sharded
 

@@ -8,6 +8,7 @@ from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import ANYWHERE, parse_address
 from hypercache.resp.topology import TopologyLink, TopologyNode
+from hypercache.ring import NO_NODE
 from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
@@ -141,7 +142,14 @@ class ClusterTopology:
             is_suspected=member.node_id in self._ring.suspects,
             is_linked=is_self or member.node_id in linked,
             plain_port=self._plain_port() if is_self else 0,
+            replica_of=self._primary_of(member) if member.is_alive else NO_NODE,
         )
+
+    def _primary_of(self, member: Member) -> int:
+        """Return the primary of an unsharded store if a member is another of its replicas, or else `NO_NODE`."""
+        view = self._ring.view.of(self._store)
+        is_holder = view.unsharded and member.node_id in view.holders(0, self._state().replicas_of(self._store))
+        return view.primaries[0] if is_holder and member.node_id != view.primaries[0] else NO_NODE
 
 
 def _address_of(member: Member, moved: Mapping[int, ClientAddresses]) -> tuple[str, int]:

@@ -1,7 +1,8 @@
 """CLUSTER commands for cluster-aware clients, and READONLY, READWRITE and ASKING.
 
-Every node is the primary of some slots and a replica of others, but Redis Cluster clients expect a node to have one role. Clients
-therefore see only primaries: each node appears as a master with its slots, and no replicas are listed.
+Redis Cluster clients expect a node to have one role. In a sharded store every node is the primary of some slots and a replica of
+others, so each appears as a master with its slots. An unsharded store has one master, and its replicas are listed: many clients
+know no other nodes than these, and need one of them to find the next primary.
 """
 
 from __future__ import annotations
@@ -49,14 +50,26 @@ def _reachable(topology: Topology) -> dict[int, TopologyNode]:
     return {node.node_id: node for node in topology.nodes() if node.is_self or (node.host and node.port)}
 
 
+def _by_shard(topology: Topology) -> dict[int, list[TopologyNode]]:
+    """Return the reachable masters, each followed by its replicas."""
+    reachable = _reachable(topology)
+    shards = {node_id: [node] for node_id, node in reachable.items() if node.replica_of not in reachable}
+    for node in reachable.values():
+        if node.replica_of in shards:
+            shards[node.replica_of].append(node)
+    return shards
+
+
 def _slots(resp: int, topology: Topology) -> bytes:
     encoded = {
-        node_id: array([text(node.host), integer(node.port), bulk(format_node_id(node_id)), mapping(resp, [])])
-        for node_id, node in _reachable(topology).items()
+        primary: [
+            array([text(each.host), integer(each.port), bulk(format_node_id(each.node_id)), mapping(resp, [])]) for each in shard
+        ]
+        for primary, shard in _by_shard(topology).items()
     }
     return array(
         [
-            b"*3\r\n:%d\r\n:%d\r\n%b" % (first, last, encoded[primary])
+            array([integer(first), integer(last), *encoded[primary]])
             for first, last, primary in slot_ranges(topology.primaries)
             if primary in encoded
         ]
@@ -103,19 +116,23 @@ def _by_primary(topology: Topology) -> dict[int, list[tuple[int, int]]]:
 def _shards(resp: int, topology: Topology) -> bytes:
     ranges = _by_primary(topology)
     shards = []
-    for node_id, node in _reachable(topology).items():
-        bounds = [integer(slot) for bound in ranges.get(node_id, ()) for slot in bound]
-        details: dict[str, int | str | bytes] = {
-            "id": bulk(format_node_id(node_id)),
-            "port": node.port,
-            "ip": node.host,
-            "endpoint": node.host,
-            "role": "master",
-            "replication-offset": 0,
-            "health": "fail" if node.is_down else "online",
-        }
-        shards.append(described(resp, {"slots": array(bounds), "nodes": array([described(resp, details)])}))
+    for primary, shard in _by_shard(topology).items():
+        bounds = [integer(slot) for bound in ranges.get(primary, ()) for slot in bound]
+        members = [described(resp, _details(node, "master" if node.node_id == primary else "replica")) for node in shard]
+        shards.append(described(resp, {"slots": array(bounds), "nodes": array(members)}))
     return array(shards)
+
+
+def _details(node: TopologyNode, role: str) -> dict[str, int | str | bytes]:
+    return {
+        "id": bulk(format_node_id(node.node_id)),
+        "port": node.port,
+        "ip": node.host,
+        "endpoint": node.host,
+        "role": role,
+        "replication-offset": 0,
+        "health": "fail" if node.is_down else "online",
+    }
 
 
 @_command(
@@ -128,7 +145,7 @@ def _shards(resp: int, topology: Topology) -> bytes:
     complexity="O(N + S) for N members and S slots",
 )
 def shards(session: Session, args: list[bytes]) -> bytes:
-    """Reply with every node and its primary slots."""
+    """Reply with every master, its slots and its replicas."""
     return _cached_reply(session, _topology(session), "shards", _shards)
 
 
@@ -146,7 +163,7 @@ def _ranges_of(topology: Topology, node_id: int) -> str:
 def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str:
     """Return a node's line of CLUSTER NODES."""
     flags = ["myself"] if myself else []
-    flags.append("master")
+    flags.append("slave" if node.replica_of else "master")
     if node.is_down:
         flags.append("fail")
     elif node.is_suspected:
@@ -155,7 +172,8 @@ def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str
         flags.append("noaddr")
     address = f"{node.host}:{node.port}@{node.cluster_port}"
     state = "connected" if node.is_linked else "disconnected"
-    return " ".join([format_node_id(node.node_id).decode(), address, ",".join(flags), "-", "0", "0", str(version), state]) + ranges
+    master = format_node_id(node.replica_of).decode() if node.replica_of else "-"
+    return f"{format_node_id(node.node_id).decode()} {address} {','.join(flags)} {master} 0 0 {version} {state}{ranges}"
 
 
 def _standalone_line(node: TopologyNode, version: int) -> str:
@@ -164,7 +182,7 @@ def _standalone_line(node: TopologyNode, version: int) -> str:
     The port serves the whole cluster. It is listed as a replica so that tools which sum over masters skip it (`redis-cli
     --cluster`).
     """
-    own, master = format_node_id(node.node_id, plain=True).decode(), format_node_id(node.node_id).decode()
+    own, master = format_node_id(node.node_id, plain=True).decode(), format_node_id(node.replica_of or node.node_id).decode()
     return f"{own} {node.host}:{node.plain_port}@{node.cluster_port} myself,slave {master} 0 0 {version} connected"
 
 
@@ -229,8 +247,9 @@ def myid(session: Session, args: list[bytes]) -> bytes:
 
 @_command("cluster|myshardid", 2, _FLAGS, "Returns the id of this node's shard.", since="7.2.0", complexity="O(1)")
 def myshardid(session: Session, args: list[bytes]) -> bytes:
-    """Reply with this node's ID, because each shard is a single node."""
-    return bulk(format_node_id(_topology(session).own_id))
+    """Reply with the ID of this node's master, or with its own."""
+    own = next(node for node in _topology(session).nodes() if node.is_self)
+    return bulk(format_node_id(own.replica_of or own.node_id))
 
 
 @_command(
@@ -267,6 +286,13 @@ def _check_known(session: Session, hex_id: bytes) -> None:
         raise CommandError(f"ERR Unknown node {hex_id.decode('utf-8', 'surrogateescape')}")
 
 
+def _replica_lines(session: Session, hex_id: bytes) -> bytes:
+    _check_known(session, hex_id)
+    topology, master = _topology(session), node_of(hex_id)
+    listed = [node for node in topology.nodes() if node.replica_of == master]
+    return array([text(_line(node, topology.version, "", myself=node.is_self)) for node in listed])
+
+
 @_command(
     "cluster|replicas",
     3,
@@ -278,9 +304,8 @@ def _check_known(session: Session, hex_id: bytes) -> None:
     complexity="O(N) for N members",
 )
 def replicas(session: Session, args: list[bytes]) -> bytes:
-    """Reply with an empty list, because every node is a primary."""
-    _check_known(session, args[2])
-    return array([])
+    """Reply with the lines of CLUSTER NODES for a node's replicas. Only the primary of an unsharded store has any."""
+    return _replica_lines(session, args[2])
 
 
 @_command(
@@ -293,8 +318,7 @@ def replicas(session: Session, args: list[bytes]) -> bytes:
     complexity="O(N) for N members",
 )
 def slaves(session: Session, args: list[bytes]) -> bytes:
-    _check_known(session, args[2])
-    return array([])
+    return _replica_lines(session, args[2])
 
 
 @_command(
@@ -438,16 +462,16 @@ cluster = container(
         "MYID",
         "    Return the node id.",
         "MYSHARDID",
-        "    Return the node id: a shard is one node.",
+        "    Return the id of this node's master, or its own id.",
         "NODES",
         "    Return this node's view of the cluster. Output format:",
         "    <id> <ip:port@cluster-port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
         "REPLICAS <node-id>",
-        "    Return nothing: every node is a primary.",
+        "    Return the replicas of <node-id>, if it is the primary of an unsharded store.",
         "SHARDS",
-        "    Return every node with its primary slots.",
+        "    Return every master with its slots and replicas.",
         "SLOTS",
-        "    Return the primary of each range of slots.",
+        "    Return the primary of each range of slots, and the replicas of an unsharded store.",
     ),
     usage_since="5.0.0",
 )
