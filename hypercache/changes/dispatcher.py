@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import Change
+from hypercache.store.table import ORIGIN_MASK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -23,10 +24,10 @@ if TYPE_CHECKING:
 
 
 class Sink:
-    """Consumer of changes. All methods default to no-ops.
+    """Consumer of changes. The methods default to no-ops.
 
     Within one dispatch the order is `flushed`, `changed`, `received`, `invalidated`. A store of level `raft` reports only
-    `invalidated` and `flushed`.
+    `invalidated`, `flushed` and `replaced`.
 
     Attributes:
         is_direct: whether the event loop may report changes and end the iteration itself, between two rounds. Such a sink must
@@ -72,6 +73,10 @@ class Sink:
     def flushed(self, store: Store, floor: int) -> None:
         """Handle a local or remote flush: records at or below the stamp ``floor`` no longer exist."""
 
+    def replaced(self, store: Store) -> None:
+        """Handle a change of any keys without a flush, as by a swap or a snapshot. By default it counts as a flush."""
+        self.flushed(store, store.floor)
+
     def value_moving(self, move: Move) -> None:
         """Handle the move of a large value, while the command runs. Both keys are reported as changed afterwards."""
 
@@ -113,6 +118,7 @@ class Changes:
         self._received_sinks: list[Sink] = []
         self._invalidation_sinks: list[Sink] = []
         self._floors: dict[str, int] = {}
+        self._local_flushes: dict[str, int] = {}
         self._scheduled = False
         self._closed = False
         # True if the sinks received changes since their last `Sink.on_iteration_end` call.
@@ -143,6 +149,7 @@ class Changes:
             if wanted and sink not in sinks:
                 sinks.append(sink)
         self._start_journals()
+        self._local_flushes = {store.name: store.local_flushes for store in self._keyspace.all_stores()}
         if not self.active:
             self.active = True
             self._floors = {store.name: store.floor for store in self._keyspace.kept()}
@@ -239,8 +246,8 @@ class Changes:
             if store.floor != self._floors.get(store.name, 0):
                 self._floors[store.name] = store.floor
                 self._reported = True
-                for sink in self._sinks:
-                    sink.flushed(store, store.floor)
+                is_exchanged = bool(self._invalidation_sinks) and store.invalidated is None
+                _report_whole(store, self._sinks, is_flush=not is_exchanged and store.floor & ORIGIN_MASK != ORIGIN_MASK)
             if store.dirty and (include_local or store in swapped):
                 self._reported = True
                 self.on_changes(store)
@@ -262,8 +269,10 @@ class Changes:
         if keys is None:
             # The store is new, or its content was replaced.
             store.invalidated = {}
-            for sink in self._invalidation_sinks:
-                sink.flushed(store, store.floor)
+            is_new = store.name in self._keyspace.logged and store.name not in self._local_flushes
+            flushes, self._local_flushes[store.name] = self._local_flushes.get(store.name, 0), store.local_flushes
+            if not is_new:
+                _report_whole(store, self._invalidation_sinks, is_flush=store.local_flushes > flushes)
         elif keys:
             store.invalidated = {}
             for sink in self._invalidation_sinks:
@@ -302,7 +311,7 @@ class Changes:
         for store in swap.stores:
             self._floors[store.name] = store.floor
             for sink in sinks:
-                sink.flushed(store, store.floor)
+                sink.replaced(store)
                 if sink.needs_swapped_keys and sink in self._sinks_of(swap) and sink.wants_changes(store):
                     keys = dict.fromkeys(store.keys(), Change(0, store.next_stamp(), store.floor))
                     if swap.is_local:
@@ -333,6 +342,14 @@ class Changes:
         for sink in self._sinks:
             sink.flushing(store)
         self.schedule_dispatch()
+
+
+def _report_whole(store: Store, sinks: list[Sink], *, is_flush: bool) -> None:
+    for sink in sinks:
+        if is_flush:
+            sink.flushed(store, store.floor)
+        else:
+            sink.replaced(store)
 
 
 def _ignore(store: Store) -> None:

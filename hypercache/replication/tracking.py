@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.resp.pubsub.channels import PREFIX
-from hypercache.resp.replies import bulks
+from hypercache.resp.replies import bulks, null_array
 from hypercache.slots import slot_of
 from hypercache.wire import NodeType
 from hypercache.wire.messages import Publish
@@ -95,10 +95,20 @@ class TrackingSink(Sink):
 
     def flushed(self, store: Store, floor: int) -> None:
         """Invalidate everything after a flush. Other nodes get the flush itself, and proxies a list without keys."""
-        self._trackers.forget(everybody=True)
+        if not floor or floor != store.creation_floor:
+            self._trackers.forget(everybody=True)
+            self._send_to_proxies(bulks([]))
+
+    def replaced(self, store: Store) -> None:
+        """Invalidate all keys of a store. Proxies get a null instead of a list of keys."""
+        self._trackers.invalidate_all(store.name)
+        self._trackers.close_broadcast_clients()
+        self._send_to_proxies(null_array(2))
+
+    def _send_to_proxies(self, message: bytes) -> None:
         for link, prefixes in self._prefixes.items():
             if link.usable and link.greeting is not None and link.greeting.node_type == NodeType.PROXY:
-                link.send(Publish(PREFIX, next(iter(prefixes)), bulks([])))
+                link.send(Publish(PREFIX, next(iter(prefixes)), message))
 
     def on_iteration_end(self) -> None:
         """Send the collected keys to the other nodes."""

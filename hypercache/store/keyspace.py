@@ -192,7 +192,7 @@ class Keyspace:
         if store is None:
             return False
         store.log = self._loading
-        store.created = created
+        store.created, store.creation_floor = created, floor
         store.apply_flush(floor)
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms

@@ -151,6 +151,7 @@ class Store:
         leases: the fill leases on its keys.
         operation_log: recent commands that changed large values.
         floor: the stamp of the last flush. Records at or below it do not exist. 0 for none.
+        creation_floor: the floor with which a named store was created.
         before_flush: optional callback, called with the store before a local flush.
         relocations: if set, it is notified of moves and swaps.
         log: if set, commands are submitted to it instead of running immediately.
@@ -220,6 +221,7 @@ class Store:
         "awaited",
         "before_flush",
         "created",
+        "creation_floor",
         "exchanges",
         "expired_fields",
         "expiry_events",
@@ -295,7 +297,7 @@ class Store:
         self.samples = samples
         self.write_refusal = ""
         self.policy = policy
-        self.floor = 0
+        self.floor = self.creation_floor = 0
         self.forgets = True
         self.keeps_expired = self.shows_expired = False
         self._conflict_resolver: Any = None

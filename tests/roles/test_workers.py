@@ -134,7 +134,7 @@ def test_requests_to_a_frozen_process_time_out_are_limited_and_fail_at_its_exit(
     lost.assert_called_once()
 
 
-def test_invalidations_for_a_slow_worker_collapse_into_one_for_all_keys():
+def test_invalidations_for_a_slow_worker_collapse_into_a_disconnection():
     clock, sent, responses = Clock(), [], []
 
     async def request(topic, timeout, worker, messages):
@@ -151,7 +151,7 @@ def test_invalidations_for_a_slow_worker_collapse_into_one_for_all_keys():
     clock.advance(0)
     assert sent == [{66: [[b"first"]]}]
     responses[0].callback([])
-    assert sent[1:] == [{66: [None, [b"last"]]}]
+    assert sent[1:] == [{66: [(), [b"last"]]}]
     tracking.lose_target.assert_not_called()
     responses[1].callback([66])
     tracking.lose_target.assert_called_once()

@@ -142,16 +142,15 @@ def test_invalidation_that_overtakes_the_reply_is_delivered_after_it() -> None:
     assert client.replies() == NIL3 + invalid(key)
 
 
-def test_link_loss_or_primary_change_invalidates_everything() -> None:
-    everything = b">2\r\n" + bulk(b"invalidate") + NIL3
+def test_link_loss_or_primary_change_invalidates_the_keys_by_name() -> None:
     cluster = RecordingLink()
     client, pushes = cluster.client(1, "ON")
     client.run("GET", cluster.net.key_of(2))
     cluster.elsewhere[1].link_down(cluster.links[1, 2])  # type: ignore[arg-type]
-    assert pushes() == everything
+    assert pushes() == invalid(cluster.net.key_of(2))
     client.run("GET", cluster.net.key_of(1))
     cluster.elsewhere[1].ring_changed(cluster.net.view(1), cluster.net.view(1, gone={2}))
-    assert pushes() == everything
+    assert pushes() == invalid(cluster.net.key_of(1))
     cluster.elsewhere[1].ring_changed(cluster.net.view(1), cluster.net.view(1, gone={2}))
     assert pushes() == b""
 

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.clients.pubsub import send_interests
 from hypercache.resp.pubsub.channels import PREFIX
+from hypercache.resp.replies import null_array
 from hypercache.resp.reply_scanner import elements, text_of
+from hypercache.wire import NodeType
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Invalidate
 
@@ -41,10 +43,11 @@ class RemoteTracking:
             self._send_prefixes(link)
 
     def link_down(self, link: PeerLink) -> None:
-        """Invalidate the clients' caches, because changes on that node may be missed."""
+        """Invalidate the keys of other nodes, because changes on a cache node may be missed."""
         self._sent.pop(link, None)
-        if self._trackers.elsewhere.count or self._trackers.prefixes:
-            self._trackers.forget(everybody=bool(self._trackers.prefixes))
+        if link.greeting is None or link.greeting.node_type == NodeType.CACHE:
+            self._trackers.invalidate_all(only_elsewhere=True)
+            self._trackers.close_broadcast_clients()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Start over on another link to the same node."""
@@ -54,7 +57,7 @@ class RemoteTracking:
     def ring_changed(self, before: View, after: View) -> None:
         """Invalidate the clients' caches if any primary changed: the old primary may not see further writes."""
         if not after.has_same_primaries(before):
-            self._trackers.forget()
+            self._trackers.invalidate_all()
 
     # Incoming messages
 
@@ -62,12 +65,16 @@ class RemoteTracking:
         """Handle an invalidation of keys that were read on another node."""
         if message.slot != _WHOLE_STORE:
             self._trackers.changes(message.store, [each.key for each in message.keys], elsewhere=True)
+        elif not message.view:
+            self._trackers.invalidate_all(message.store, only_elsewhere=True)
         elif self._trackers.elsewhere.has(message.store):
             self._trackers.forget()
 
     def on_tracked_keys(self, message: bytes) -> None:
-        """Handle a list of changed keys that match a tracked prefix. An empty list stands for a flush."""
-        if keys := [text_of(each) for each in elements(message)]:
+        """Handle a list of changed keys that match a tracked prefix. An empty list stands for a flush, and a null for any keys."""
+        if message == null_array(2):
+            self._trackers.close_broadcast_clients()
+        elif keys := [text_of(each) for each in elements(message)]:
             self._trackers.broadcast(keys)
         else:
             self._trackers.forget(everybody=True)

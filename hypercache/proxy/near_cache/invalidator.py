@@ -48,6 +48,7 @@ class _Tracked(msgspec.Struct):
     pending: dict[int, list[bytes]]  # by slot, the invalidations not yet sent
     waiting: int = 0  # total number of keys in ``pending``
     whole: bool = False  # whether a whole-store invalidation is pending
+    is_flush: bool = False  # whether a flush has caused it
 
 
 class Invalidator(Sink):
@@ -144,10 +145,14 @@ class Invalidator(Sink):
 
     def flushed(self, store: Store, floor: int) -> None:
         """Invalidate a flushed store."""
-        for by_store in self._subscribers.values():
-            state = by_store.get(store.name)
-            if state is not None:
-                self._invalidate_store(state)
+        for state in self._states_of(store):
+            self._invalidate_store(state)
+            state.is_flush = True
+
+    def replaced(self, store: Store) -> None:
+        """Invalidate a store that has new content."""
+        for state in self._states_of(store):
+            self._invalidate_store(state)
 
     def on_iteration_end(self) -> None:
         """Send the pending invalidations."""
@@ -181,6 +186,9 @@ class Invalidator(Sink):
         }
 
     # Internals
+
+    def _states_of(self, store: Store) -> list[_Tracked]:
+        return [by_store[store.name] for by_store in self._subscribers.values() if store.name in by_store]
 
     def _invalidate(self, store: str, keys: Iterable[bytes]) -> None:
         origin, own = self._changes.invalidated_by
@@ -235,8 +243,8 @@ class Invalidator(Sink):
 
     def _send(self, link: PeerLink, store: str, state: _Tracked) -> None:
         if state.whole:
-            state.whole = False
-            link.send(Invalidate(WHOLE_STORE, 0, state.base, store, ()))
+            is_flush, state.whole, state.is_flush = state.is_flush, False, False
+            link.send(Invalidate(WHOLE_STORE, int(is_flush), state.base, store, ()))
         for slot, keys in state.pending.items():
             first = state.numbers[slot] - len(keys)
             link.send(Invalidate(slot, self._view_of(slot), first, store, tuple([InvalidKey(key) for key in keys])))

@@ -3,6 +3,9 @@
 A client that reads a key gets one invalidation at the key's next change. The table has a key limit; above it, the oldest keys are
 invalidated. Clients in broadcast mode get invalidations for all keys with their prefixes, and their reads are not recorded.
 
+As in Redis, only a flush is sent as a null, which some clients ignore. If changes may have been missed for another reason, the
+tracked keys are invalidated by name, and clients in broadcast mode are disconnected.
+
 `hypercache.replication.tracking` reports changes in local stores, and `hypercache.cluster.clients.tracking` those on other nodes.
 """
 
@@ -12,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.listeners import Listeners
-from hypercache.resp._limits import TRACKED_KEYS_MAX_COUNT
+from hypercache.resp._limits import INVALIDATION_STEP_COUNT, TRACKED_KEYS_MAX_COUNT
 from hypercache.resp.metadata.traits import IS_BATCH
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, bulks, integer, nil, push
@@ -41,7 +44,10 @@ class RemoteTargets(Protocol):
         """Return whether a client id belongs to another worker."""
 
     def send(self, tracking: Tracking, keys: Sequence[bytes] | None) -> None:
-        """Send an invalidation to a client's target, and call `Tracking.lose_target` later if that has disconnected."""
+        """Send an invalidation to a client's target, and call `Tracking.lose_target` later if that has disconnected.
+
+        ``keys`` is None for a flush. If it is empty, changes were missed, and the target is disconnected.
+        """
 
 
 class Tracking:
@@ -222,6 +228,10 @@ class TrackingTable:
         """Return True if any key of the store is tracked."""
         return bool(self._stores.get(store))
 
+    def keys_by_store(self, only: str | None) -> dict[str, list[bytes]]:
+        """Return the tracked keys of one store, or of all stores for None."""
+        return {name: list(keys) for name, keys in self._stores.items() if keys and only in (None, name)}
+
     def take_oldest(self) -> tuple[bytes, Collection[int]]:
         """Remove one of the oldest keys and return it with its readers."""
         while True:
@@ -260,6 +270,8 @@ class Trackers:
         self._last_id = 0
         # Pending broadcast invalidations: prefix to key to last writer.
         self._broadcast: dict[bytes, dict[bytes, Tracking | None]] = {}
+        # The keys that `invalidate_all` has not reached yet, by table and store.
+        self._outdated: dict[tuple[TrackingTable, str], list[bytes]] = {}
         self._due: dict[Tracking, None] = {}
         self._flush_call: Any = None
 
@@ -294,9 +306,13 @@ class Trackers:
                 del self.prefixes[prefix]
                 self._broadcast.pop(prefix, None)
         if not self._clients:
-            self.here.clear()
-            self.elsewhere.clear()
+            self._clear_tables()
         self.watchers()
+
+    def _clear_tables(self) -> None:
+        self.here.clear()
+        self.elsewhere.clear()
+        self._outdated.clear()
 
     # Reads
 
@@ -354,17 +370,45 @@ class Trackers:
         self.schedule_delivery()
 
     def forget(self, *, everybody: bool = False) -> None:
-        """Queue a flush-all invalidation. With ``everybody``, broadcast clients get it too."""
+        """Queue the null invalidation of a flush. With ``everybody``, broadcast clients get it too."""
         if not (everybody or self.here.count or self.elsewhere.count):
             return
-        self.here.clear()
-        self.elsewhere.clear()
+        self._clear_tables()
         for tracking in self._clients.values():
             if everybody or tracking.mode != "bcast":
                 tracking.flush_all = True
                 tracking.changed.clear()
                 self._due[tracking] = None
         self.schedule_delivery()
+
+    def invalidate_all(self, store: str | None = None, *, only_elsewhere: bool = False) -> None:
+        """Invalidate the tracked keys of a store, or of all stores, by name. It takes `INVALIDATION_STEP_COUNT` per delivery."""
+        for reads in (self.elsewhere,) if only_elsewhere else (self.here, self.elsewhere):
+            self._outdated.update({(reads, name): keys for name, keys in reads.keys_by_store(store).items()})
+        self.schedule_delivery()
+
+    def _take_outdated(self) -> None:
+        left = INVALIDATION_STEP_COUNT
+        for (reads, store), keys in list(self._outdated.items()):
+            while keys and left:
+                key, left = keys.pop(), left - 1
+                self.note(key, reads.take(store, key))
+            if not keys:
+                del self._outdated[reads, store]
+
+    def close_broadcast_clients(self) -> None:
+        """Disconnect the clients in broadcast mode, whose cached keys are unknown, once no command is running."""
+        if self.prefixes and self.clock is not None:
+            self.clock.callLater(0, self._close_recipients, [each for each in self._clients.values() if each.mode == "bcast"])
+
+    def _close_recipients(self, clients: list[Tracking]) -> None:
+        for tracking in clients:
+            if tracking.session.tracking is not tracking:
+                continue
+            if tracking.target is None and tracking.redirect and self.remote is not None:
+                self.remote.send(tracking, ())
+            elif tracking.target is not None or tracking.session.resp == 3:
+                _disconnect(tracking.target or tracking.session)
 
     def note(self, key: bytes, readers: Iterable[int], own: int | None = None) -> None:
         """Queue an invalidation of a key for its readers, except the writer ``own``."""
@@ -381,7 +425,7 @@ class Trackers:
         """Schedule delivery for the end of this reactor iteration, after the replies to earlier reads."""
         if tracking is not None:
             self._due[tracking] = None
-        if self._flush_call is None and self.clock is not None and (self._due or self._broadcast):
+        if self._flush_call is None and self.clock is not None and (self._due or self._broadcast or self._outdated):
             self._flush_call = self.clock.callLater(0, self.deliver)
 
     def settle(self) -> None:
@@ -394,6 +438,7 @@ class Trackers:
 
     def deliver(self) -> None:
         """Deliver the queued invalidations."""
+        self._take_outdated()
         self._flush_call = None
         # One write per client, because each write costs a socket operation.
         messages: dict[Session, list[bytes]] = {}
@@ -411,10 +456,14 @@ class Trackers:
                         self._add(messages, tracking, others)
         for session, parts in messages.items():
             _push(session, parts)
+        self.schedule_delivery()
 
     def deliver_redirected(self, target: Session, invalidations: Iterable[Sequence[bytes] | None]) -> None:
-        """Deliver the invalidations that clients of another worker redirect to a client here. None stands for flush-all."""
-        if target.resp == 3 or target.channels:
+        """Deliver the invalidations that clients of another worker redirect to a client here (`RemoteTargets.send`)."""
+        invalidations = list(invalidations)
+        if not all(keys is None or keys for keys in invalidations):
+            _disconnect(target)
+        elif target.resp == 3 or target.channels:
             _push(target, [_invalidation(target, keys) for keys in invalidations])
 
     def take(self, tracking: Tracking) -> list[bytes]:
@@ -477,6 +526,13 @@ def _push(session: Session, messages: list[bytes]) -> None:
         # Messages published earlier go first.
         session.server.channels.flush(session)
     session.push(b"".join(messages))
+
+
+def _disconnect(session: Session) -> None:
+    """Close a client's connection after its pending replies. A client must then discard its cache."""
+    client = session.server.clients.get(session.client_id)
+    if client is not None and not session.closing:
+        client.finish()
 
 
 def _may_write(entry: Command) -> bool:

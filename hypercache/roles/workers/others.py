@@ -55,7 +55,7 @@ class _Batch:
     """The invalidations for the clients of one worker."""
 
     def __init__(self) -> None:
-        self.messages: dict[int, list[Sequence[bytes] | None]] = {}  # by client id; None invalidates all keys
+        self.messages: dict[int, list[Sequence[bytes] | None]] = {}  # by client id
         self.senders: dict[Tracking, None] = {}
         self.size = 0
 
@@ -63,7 +63,7 @@ class _Batch:
 class Redirects:
     """Sends invalidations to redirect targets on other workers (`hypercache.resp.pubsub.tracking.RemoteTargets`).
 
-    One batch per worker is in flight. If the next exceeds `WORKER_INVALIDATIONS_MAX_BYTES`, it invalidates all keys instead.
+    One batch per worker is in flight. If the next exceeds `WORKER_INVALIDATIONS_MAX_BYTES`, its targets are disconnected.
     """
 
     def __init__(self, number: int, count: int, channel: Channel, clock: IReactorTime) -> None:
@@ -85,7 +85,7 @@ class Redirects:
         batch.messages.setdefault(tracking.redirect, []).append(keys)
         batch.size += 1 + sum(map(len, keys or ()))
         if batch.size > WORKER_INVALIDATIONS_MAX_BYTES:
-            batch.messages, batch.size = {client_id: [None] for client_id in batch.messages}, 0
+            batch.messages, batch.size = {client_id: [()] for client_id in batch.messages}, 0
         if worker not in self._sending:
             self._sending.add(worker)
             self._clock.callLater(0, lambda: ensureDeferred(self._send_batches(worker)))

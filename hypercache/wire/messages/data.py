@@ -331,7 +331,7 @@ class Invalidate(Message, frozen=True):
         entries("keys", InvalidKey),
     )
     slot: int  # 65535 for the whole store, as after a flush
-    view: int
+    view: int  # for the whole store, 1 after a flush and otherwise 0
     sequence: int  # number of the first key's change; grows by one per key within a view. A gap flushes the slot.
     store: str
     keys: tuple[InvalidKey, ...]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.task import Clock
@@ -10,7 +11,9 @@ from twisted.internet.task import Clock
 from hypercache.changes.dispatcher import Changes
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp._limits import INVALIDATION_STEP_COUNT
 from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.pubsub.tracking import Trackers
 from hypercache.resp.replies import NIL3, OK, bulk, integer
 from tests.resp.exchange import EngineClient, request
 
@@ -344,3 +347,22 @@ def test_overlap_is_found_among_many_prefixes() -> None:
     assert client.run("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "ab", "PREFIX", "b") == OK
     reply = client.run("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a")
     assert reply.startswith(b"-ERR Prefix 'a' overlaps with an existing prefix 'ab'")
+
+
+def test_all_keys_are_invalidated_by_name_in_steps() -> None:
+    node = Node()
+    client = Client(node, 1, 3)
+    keys = [f"key{number}" for number in range(2 * INVALIDATION_STEP_COUNT + 1)]
+    client.run("CLIENT", "TRACKING", "ON")
+    client.run("MGET", *keys)
+    node.trackers.invalidate_all()
+    node.trackers.settle()
+    assert node.trackers.here.count == INVALIDATION_STEP_COUNT + 1
+    assert client.told() == b"".join(map(invalid, reversed(keys)))
+
+
+def test_redirect_target_is_disconnected_if_another_worker_has_missed_changes() -> None:
+    target = Mock(closing=False)
+    Trackers().deliver_redirected(target, [[], [b"key"]])
+    target.server.clients.get(target.client_id).finish.assert_called_once()
+    target.push.assert_not_called()
