@@ -102,8 +102,8 @@ class RestrictedStore:
         """Like `Store.stored`. The result must not be modified."""
         return self._store.stored(key if type(key) is bytes else checked_key(key))
 
-    def current(self, key: bytes, value: Any, *, modifies: bool = False) -> Any:
-        """Like `Store.current`. It removes the expired parts from the stored value, not from the plug-in's."""
+    def current(self, key: bytes, value: Any, *, modifies: bool = False, named: Sequence[bytes] | None = None) -> Any:
+        """Like `Store.current`. It removes all expired parts from the stored value, not from the plug-in's."""
         if not self._has_expired_parts(value):
             return value
         self._store.revert(key := checked_key(key))

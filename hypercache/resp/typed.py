@@ -17,20 +17,23 @@ if TYPE_CHECKING:
 _Value = TypeVar("_Value")
 
 
-def look_up(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
+def look_up(session: Session, key: bytes, kind: type[_Value], named: Sequence[bytes] | None = None) -> _Value | None:
     """Return a value for reading, or None if the key is missing. It counts as accessed unless the client has set NO-TOUCH.
+
+    ``named`` is for the built-in hash commands (`hypercache.store.field_expiry.current`).
 
     Raises:
         CommandError: the key has another type.
     """
     value: Any = session.store.peek(key) if session.no_touch else session.store.get(key)
-    return value if value is None or type(value) is kind else _current(session, key, value, kind)
+    return value if value is None or type(value) is kind else _current(session, key, value, kind, named)
 
 
-def own(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
+def own(session: Session, key: bytes, kind: type[_Value], named: Sequence[bytes] | None = None) -> _Value | None:
     """Return a value that may be modified in place, or None if the key is missing.
 
     Every modification must be followed by a call to `changed`, so validate the request before modifying the value.
+    ``named`` is as for `look_up`.
 
     Raises:
         CommandError: the key has another type, or the cluster supports only strings.
@@ -38,7 +41,7 @@ def own(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
     if session.server.unsupported:
         _require_types(session)
     value: Any = session.store.own(key)
-    return value if value is None or type(value) is kind else _current(session, key, value, kind, modifies=True)
+    return value if value is None or type(value) is kind else _current(session, key, value, kind, named, modifies=True)
 
 
 def _require_types(session: Session) -> None:
@@ -47,14 +50,18 @@ def _require_types(session: Session) -> None:
         raise CommandError(line)
 
 
-def _current(session: Session, key: bytes, value: Any, kind: type[_Value], *, modifies: bool = False) -> _Value | None:
+def _current(
+    session: Session, key: bytes, value: Any, kind: type[_Value], named: Sequence[bytes] | None, *, modifies: bool = False
+) -> _Value | None:
     """Check a value's type and return it without its expired parts, such as hash fields."""
     if type(value) is Opaque:
         value = _decoded(value, kind)
     value_type = type_of(value)
     if not issubclass(value_type.values, kind):
         raise CommandError(WRONG_TYPE)
-    current: _Value | None = value if value_type.parts is None else session.store.current(key, value, modifies=modifies)
+    current: _Value | None = value
+    if value_type.parts is not None:
+        current = session.store.current(key, value, modifies=modifies, named=named)
     return current
 
 

@@ -29,23 +29,34 @@ STEP_COUNT: Final = 16
 """Values checked per step."""
 
 _STEP_FIELDS_COUNT: Final = 1024
-"""Fields of one hash that a step removes. A command that accesses the hash removes the rest."""
+"""Expired fields that a command or a step removes from one hash. A step ends when it has removed as many."""
+
+_CONVERTED_MAX_COUNT: Final = 16_384
+"""A `LingeringHash` with more fields keeps its class, because the compiled table would copy them in one step."""
 
 _STALE_CHECKS_COUNT: Final = 2
 """Expiry index entries checked for each new entry. This keeps at most half of the entries stale."""
 
 
-def current(store: Store, key: bytes, value: Any, *, modifies: bool = False) -> Any:
+def current(store: Store, key: bytes, value: Any, *, modifies: bool = False, named: Sequence[bytes] | None = None) -> Any:
     """Return a stored value without its expired fields, or None if no field remains.
 
     In import mode the result is a read-only view, unless the caller ``modifies`` the value.
+
+    A caller that does not visit the whole hash passes ``named``, and leaves a large number of expired fields to `expire_fields`.
+    A reader then gets a view. A writer gets the hash itself, and must use only the fields in ``named``.
     """
     parts = type_of(value).parts
     if parts is None or parts.soonest(value) > store.expiry_ms:
         return value
     if store.write_refusal or (store.importing and not modifies) or (store.owned is not None and not store.owned[slot_of(key)]):
         return parts.left(value, store.now_ms) or None
-    return _expire_parts(store, key, copy_on_write(store, key, value), parts)
+    if named is None or not _expires_in_steps(store, value):
+        return _expire_parts(store, key, value, parts)
+    if not modifies:
+        return parts.left(value, store.now_ms)
+    expired = [field for field in dict.fromkeys(named) if 0 < value.deadlines.get(field, 0) <= store.now_ms]
+    return _remove_fields(store, key, value, parts, expired) if expired else value
 
 
 def expire_fields(store: Store, limit: int = STEP_COUNT) -> int:
@@ -54,8 +65,10 @@ def expire_fields(store: Store, limit: int = STEP_COUNT) -> int:
     if due is None or due.soonest > store.now_ms or store.importing or store.write_refusal:
         return 0
     due.now_ms = store.now_ms
-    keys = due.due(limit, store.owned)
-    for key in keys:
+    keys, end = due.due(limit, store.owned), store.expired_fields + _STEP_FIELDS_COUNT
+    for checked, key in enumerate(keys):
+        if store.expired_fields >= end:
+            return checked
         try:
             _check_fields(store, due, key)
         except CommandError:
@@ -70,14 +83,15 @@ def _check_fields(store: Store, due: Table, key: bytes) -> None:
     parts = None if value is None else type_of(value).parts
     if parts is None:
         due.delete(key)
-        if type(value) is LingeringHash:
+        if type(value) is LingeringHash and len(value) <= _CONVERTED_MAX_COUNT:
             value.__class__ = Hash  # type: ignore[assignment]
             store.table.put(key, value, store.table.deadline(key) or 0, store.table.stamp_of(key), True)
     elif parts.soonest(value) > store.now_ms:
         due.put(key, b"", parts.soonest(value), 0)
+    elif _expires_in_steps(store, value):
+        _remove_fields(store, key, value, parts, value.due(store.now_ms, _STEP_FIELDS_COUNT))
     else:
-        # All members of a Raft store must get the same result, also if their releases differ.
-        _expire_parts(store, key, copy_on_write(store, key, value), parts, is_limited=not store.table.logged)
+        _expire_parts(store, key, value, parts)
 
 
 def next_expiry(store: Store, key: bytes) -> int:
@@ -137,9 +151,35 @@ def linger(store: Store, key: bytes, value: Any) -> None:
         value.__class__, value.until = LingeringHash, store.now_ms + int(HASH_LINGER_SECONDS * 1000)
 
 
-def _expire_parts(store: Store, key: bytes, value: Any, parts: Parts, *, is_limited: bool = False) -> Any:
-    is_limited = is_limited and type(value) is ExpiringHash
-    expired = value.expire(store.now_ms, _STEP_FIELDS_COUNT) if is_limited else parts.expire(value, store.now_ms)
+def _expires_in_steps(store: Store, value: Any) -> bool:
+    """Return whether a hash has too many expired fields for one step, and some live ones.
+
+    Never in a Raft store: all its members must get the same result, also if their releases differ.
+    """
+    is_possible = type(value) is ExpiringHash and len(value) > _STEP_FIELDS_COUNT and not store.table.logged
+    return is_possible and _STEP_FIELDS_COUNT < value.count_due(store.now_ms) < len(value)
+
+
+def _expire_parts(store: Store, key: bytes, value: Any, parts: Parts) -> Any:
+    """Remove all expired parts. Return the rest, or None."""
+    if type(value) is ExpiringHash and value.count_due(store.now_ms) == len(value):
+        # The table frees a large hash in steps.
+        store.expired_fields += len(value)
+        return _commit(store, key, None, parts, ())
+    value = copy_on_write(store, key, value)
+    return _commit(store, key, value, parts, parts.expire(value, store.now_ms))
+
+
+def _remove_fields(store: Store, key: bytes, value: ExpiringHash, parts: Parts, expired: Sequence[bytes]) -> Any:
+    """Remove some of the expired fields. Return the rest."""
+    value = copy_on_write(store, key, value)
+    for field in expired:
+        value.discard(field)
+    return _commit(store, key, value, parts, expired)
+
+
+def _commit(store: Store, key: bytes, value: Any, parts: Parts, expired: Sequence[bytes]) -> Any:
+    """Store, count and publish the removal of some parts."""
     store.expired_fields += len(expired)
     _revise(store, key, value, (parts.command, key, *expired))
     if store._events is not None:

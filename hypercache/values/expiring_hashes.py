@@ -79,9 +79,9 @@ class ExpiringHash(Hash):
         self._forget_deadlines(1)
         return True
 
-    def expire(self, now_ms: int, limit: int | None = None) -> list[bytes]:
-        """Remove and return the expired fields. Of a large hash, at most ``limit``."""
-        expired = self.due(now_ms, limit)
+    def expire(self, now_ms: int) -> list[bytes]:
+        """Remove and return the expired fields."""
+        expired = self.due(now_ms)
         if self.order is not None:
             del self.order[: len(expired)]
         for field in expired:
@@ -105,14 +105,20 @@ class ExpiringHash(Hash):
             return []
         if self.order is None:
             return [field for field, deadline in self.deadlines.items() if deadline <= now_ms]
-        count = self.order.bisect_left((now_ms + 1, b""))
+        count = self.count_due(now_ms)
         return [field for _, field in self.order[: count if limit is None else min(count, limit)]]
+
+    def count_due(self, now_ms: int) -> int:
+        """Return the number of expired fields. In a large hash it does not visit them."""
+        if self.soonest > now_ms:
+            return 0
+        return len(self.due(now_ms)) if self.order is None else self.order.bisect_left((now_ms + 1, b""))
 
     def soonest_after(self, now_ms: int) -> int | None:
         """Return the earliest deadline that has not passed, or None."""
         if self.order is None:
             return min((deadline for deadline in self.deadlines.values() if deadline > now_ms), default=None)
-        passed = self.order.bisect_left((now_ms + 1, b""))
+        passed = self.count_due(now_ms)
         return self.order[passed][0] if passed < len(self.deadlines) else None
 
 
@@ -189,28 +195,51 @@ def deadline_of(value: Mapping[bytes, bytes], field: bytes) -> int:
 
 
 class Remaining(Mapping[bytes, bytes]):
-    """Read-only view of a hash without its expired fields, for when another node is responsible for removing them."""
+    """Read-only view of a hash without its expired fields, which another node or a later step removes."""
 
     def __init__(self, value: ExpiringHash, now_ms: int) -> None:
         self._value = value
-        self._gone = frozenset(value.due(now_ms))
+        self._now_ms = now_ms
+        self._count = len(value) - value.count_due(now_ms)
         self.deadlines = value.deadlines
 
     def __getitem__(self, field: bytes) -> bytes:
-        if field in self._gone:
+        if 0 < self.deadlines.get(field, 0) <= self._now_ms:
             raise KeyError(field)
         return self._value[field]
 
     def __iter__(self) -> Iterator[bytes]:
-        return (field for field in self._value if field not in self._gone)
+        deadline, now_ms = self.deadlines.get, self._now_ms
+        return (field for field in self._value if not 0 < deadline(field, 0) <= now_ms)
 
     def __len__(self) -> int:
-        return len(self._value) - len(self._gone)
+        return self._count
 
     @property
     def fields(self) -> Members:
         """The fields, for random sampling and scans."""
-        return Members(self)
+        return _RemainingFields(self, self._value)
+
+
+class _RemainingFields(Members):
+    """The fields of a `Remaining`. A scan has the cursors of the whole hash, and visits only its page."""
+
+    __slots__ = ("_value", "_view")
+
+    def __init__(self, view: Remaining, value: Hash) -> None:
+        self._view, self._value = view, value
+
+    def __getattr__(self, name: str) -> Any:
+        """List the fields when a method of `Members` first needs them."""
+        super().__init__(self._view)
+        return object.__getattribute__(self, name)
+
+    def __len__(self) -> int:
+        return len(self._view)
+
+    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        cursor, found = self._value.fields.scan(cursor, count)
+        return cursor, [field for field in found if field in self._view]
 
 
 def _encode(value: ExpiringHash) -> bytes:

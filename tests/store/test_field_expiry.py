@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from hypercache.slots import SLOTS
-from hypercache.store import STAMP_STEP, Store
+from hypercache.store import STAMP_STEP, Store, field_expiry
+from hypercache.store._limits import HASH_LINGER_SECONDS
 from hypercache.store.replica import is_same_write
 from hypercache.values import decoded, encoded, type_of
-from hypercache.values.expiring_hashes import ExpiringHash, expire_at
+from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash, expire_at
 from hypercache.values.hashes import Hash
 from tests.store.stores import NOW, make, never, stamp_of
 
@@ -165,3 +166,37 @@ def test_many_fields_with_one_deadline_expire_in_steps() -> None:
     assert (sizes, store.expired_fields) == ([1976, 952, 1], 2999)
     deletions = store.operation_log.since(b"k", stamp, stamp_of(store, b"k") - 1)
     assert [len(each) - 2 for each in deletions] == [1024, 1024]
+
+
+def expiring_hash(count: int, lasting: int) -> ExpiringHash:
+    fields = [b"%d" % number for number in range(count)]
+    return ExpiringHash([(field, b"v") for field in fields], dict.fromkeys(fields[lasting:], NOW + 10))
+
+
+def test_step_limits_the_fields_of_all_hashes_together() -> None:
+    store = make(replicating=True)
+    for number in range(5):
+        store.put(b"%d" % number, expiring_hash(601, 1))
+    store.advance(NOW + 10)
+    assert (store.expire_fields(), store.expired_fields) == (2, 1200)
+
+
+def test_hash_without_a_live_field_is_deleted_without_visiting_its_fields() -> None:
+    store, value = holding(), expiring_hash(3000, 0)
+    store.put(b"k", value)
+    store.advance(NOW + 10)
+    assert seen(store) is None
+    assert (len(store), store.expired_fields, len(value)) == (0, 3000, 3000)
+
+
+@pytest.mark.parametrize(("lasting", "lingers"), [(300, False), (301, True)])
+def test_very_large_hash_is_not_copied_after_its_last_deadline(
+    monkeypatch: pytest.MonkeyPatch, lasting: int, lingers: bool
+) -> None:
+    monkeypatch.setattr(field_expiry, "_CONVERTED_MAX_COUNT", 300)
+    store = holding()
+    store.put(b"k", expiring_hash(400, lasting))
+    for now_ms in (NOW + 10, NOW + 10 + int(HASH_LINGER_SECONDS * 1000)):
+        store.advance(now_ms)
+        store.maintain(never)
+    assert (type(store.get(b"k")) is LingeringHash, len(store.get(b"k")), store.expire_fields()) == (lingers, lasting, 0)

@@ -95,7 +95,7 @@ def _by_pattern(session: Session, pattern: bytes, member: bytes, repeats: Repeat
     value: Any = session.store.get(key)
     if field:
         is_hash = value is not None and issubclass(type_of(value).values, Hash)
-        found = session.store.current(key, value) if is_hash else None
+        found = session.store.current(key, value, named=()) if is_hash else None
         value = None if found is None else found.get(field)
     string = value if type(value) is bytes else None
     repeats.note((key, field), len(string or b""))

@@ -236,7 +236,7 @@ def _condition_holds(condition: bytes, before: int, moment: int) -> bool:
 
 def _setter(name: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def expire(session: Session, args: list[bytes]) -> bytes:
-        value = own(session, args[1], Hash)
+        value = own(session, args[1], Hash, args)
         now_ms, expiry_ms = session.store.now_ms, session.store.expiry_ms
         moment = _parse_deadline(args[2], now_ms, name, seconds=seconds, relative=relative)
         condition, fields = _expire_options(args)
@@ -295,7 +295,7 @@ HPEXPIREAT = _setter(
 
 def _getter(name: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def ttl(session: Session, args: list[bytes]) -> bytes:
-        value = look_up(session, args[1], Hash)
+        value = look_up(session, args[1], Hash, args)
         since = read_time(session) if relative else 0
 
         def field_ttl(field: bytes) -> int:
@@ -356,7 +356,7 @@ HPEXPIRETIME = _getter(
 )
 def hpersist(session: Session, args: list[bytes]) -> bytes:
     """Remove the deadlines of fields and reply with a status per field."""
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     fields = _fields(args)
     if value is None:
         return _numbers([_ABSENT] * len(fields))
@@ -383,7 +383,7 @@ def hpersist(session: Session, args: list[bytes]) -> bytes:
 )
 def hgetdel(session: Session, args: list[bytes]) -> bytes:
     """Reply with the values of fields and delete them."""
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     fields = _fields(args)
     # A field named twice is missing the second time.
     found = _found(value, fields)
@@ -407,7 +407,7 @@ def hgetdel(session: Session, args: list[bytes]) -> bytes:
 )
 def hgetex(session: Session, args: list[bytes]) -> bytes:
     """Get fields and change their expiry: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field …``."""
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     _, expiry, moment, fields = _ex_options(args, session.store.now_ms, sets=False)
     found = _found(value, dict.fromkeys(fields))
     check_repeats(session, fields, lambda field: len(found.get(field, b"")), writes=True)
@@ -436,7 +436,7 @@ def hgetex(session: Session, args: list[bytes]) -> bytes:
 def hsetex(session: Session, args: list[bytes]) -> bytes:
     """Set fields: ``HSETEX key [NX|XX] [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value …``."""
     conditions, expiry, moment, pairs = _ex_options(args, session.store.now_ms, sets=True)
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     if (b"NX" if value else b"XX") in conditions:
         return ZERO
     if value is None:

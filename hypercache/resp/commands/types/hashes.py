@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 _command = partial(command, group="hash", keys=(1, 1, 1), since="2.0.0")
 
 
-def _fields(session: Session, key: bytes) -> Mapping[bytes, bytes]:
+def _fields(session: Session, key: bytes, named: list[bytes] | None = None) -> Mapping[bytes, bytes]:
     """Return a hash for reading. A missing key yields an empty mapping."""
-    return look_up(session, key, Hash) or _EMPTY
+    return look_up(session, key, Hash, named) or _EMPTY
 
 
 _EMPTY: Final[Mapping[bytes, bytes]] = {}
@@ -37,7 +37,7 @@ _WRITE: Final = "write denyoom fast"
 def _set(session: Session, args: list[bytes], name: str) -> int:
     if len(args) % 2:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     if value is None:
         value = Hash()
     new = sum([value.put(args[i], args[i + 1]) for i in range(2, len(args), 2)])
@@ -83,7 +83,7 @@ def hmset(session: Session, args: list[bytes]) -> bytes:
     complexity="O(1)",
 )
 def hsetnx(session: Session, args: list[bytes]) -> bytes:
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     if value is None:
         value = Hash()
     elif args[2] in value:
@@ -95,7 +95,7 @@ def hsetnx(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hget", 3, _READ, "Returns the value of a field in a hash.", syntax="&key field", complexity="O(1)")
 def hget(session: Session, args: list[bytes]) -> bytes:
-    value = look_up(session, args[1], Hash)
+    value = look_up(session, args[1], Hash, args)
     return bulk_or_nil(session.resp, None if value is None else value.get(args[2]))
 
 
@@ -103,7 +103,7 @@ def hget(session: Session, args: list[bytes]) -> bytes:
     "hmget", -3, _READ, "Returns the values of all fields in a hash.", syntax="&key field...", complexity="O(N) for N given fields"
 )
 def hmget(session: Session, args: list[bytes]) -> bytes:
-    value = _fields(session, args[1])
+    value = _fields(session, args[1], args)
     check_repeats(session, args[2:], lambda field: len(value.get(field) or b""))
     return array([bulk_or_nil(session.resp, value.get(field)) for field in args[2:]])
 
@@ -155,15 +155,15 @@ def hvals(session: Session, args: list[bytes]) -> bytes:
     "Returns the number of fields in a hash.",
     access="RO",
     syntax="&key",
-    complexity="O(1), plus the fields that have expired since the last access",
+    complexity="O(1)",
 )
 def hlen(session: Session, args: list[bytes]) -> bytes:
-    return integer(len(_fields(session, args[1])))
+    return integer(len(_fields(session, args[1], args)))
 
 
 @_command("hexists", 3, _READ, "Determines whether a field exists in a hash.", access="RO", syntax="&key field", complexity="O(1)")
 def hexists(session: Session, args: list[bytes]) -> bytes:
-    return ONE if args[2] in _fields(session, args[1]) else ZERO
+    return ONE if args[2] in _fields(session, args[1], args) else ZERO
 
 
 @_command(
@@ -178,7 +178,7 @@ def hexists(session: Session, args: list[bytes]) -> bytes:
 )
 def hstrlen(session: Session, args: list[bytes]) -> bytes:
     """Reply with the length of a field's value, or 0 if it is missing."""
-    return integer(len(_fields(session, args[1]).get(args[2], b"")))
+    return integer(len(_fields(session, args[1], args).get(args[2], b"")))
 
 
 @_command(
@@ -192,7 +192,7 @@ def hstrlen(session: Session, args: list[bytes]) -> bytes:
 )
 def hdel(session: Session, args: list[bytes]) -> bytes:
     """Delete fields and reply with the number deleted."""
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     removed = 0 if value is None else sum([value.discard(field) for field in args[2:]])
     if removed:
         changed(session, args[1], value, "h", "hdel", args)
@@ -209,7 +209,7 @@ def hdel(session: Session, args: list[bytes]) -> bytes:
 )
 def hincrby(session: Session, args: list[bytes]) -> bytes:
     increment = parse_int(args[3])
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     if value is None:
         value = Hash()
     total = parse_int(value.get(args[2], b"0"), "hash value is not an integer") + increment
@@ -233,7 +233,7 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     """Add to a number, with the precision of Redis' long double."""
     if parse_float(args[3]) is None:
         raise CommandError("ERR value is NaN or Infinity")
-    value = own(session, args[1], Hash)
+    value = own(session, args[1], Hash, args)
     if value is None:
         value = Hash()
     current = value.get(args[2], b"0")

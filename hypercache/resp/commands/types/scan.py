@@ -39,7 +39,7 @@ def scan(
     ``members_option`` is the option, if any, that asks for the members alone.
     """
     cursor = parse_cursor(args[2])
-    value = look_up(session, args[1], kind)
+    value = look_up(session, args[1], kind, ())
     if value is None:
         return array([bulk(b"0"), bulks([])])
     count, pattern, members_only = _options(args, members_option)

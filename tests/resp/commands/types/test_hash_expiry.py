@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.store import field_expiry
 from tests.resp.exchange import EngineClient
 from tests.resp.pubsub.test_keyspace_events import Listener
 
@@ -281,3 +282,47 @@ def test_info_counts_expired_fields_until_resetstat() -> None:
     assert b"expired_subkeys:2\r" in client.run("info", "stats")
     run(client, "config resetstat")
     assert b"expired_subkeys:0\r" in client.run("info", "stats")
+
+
+def with_many_expired_fields(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
+    """Return a client whose hash has the live fields a, b and c, and the expired ones 0 to 199."""
+    monkeypatch.setattr(field_expiry, "_STEP_FIELDS_COUNT", 20)
+    client = EngineClient()
+    run(client, HASH)
+    run(client, "hsetex h px 10 fields 200 " + " ".join(f"{number} 5" for number in range(200)))
+    run(client, "hexpire h 100 fields 1 b")
+    client.now_ms += 10
+    return client
+
+
+@pytest.mark.parametrize(
+    ("request_", "removed"),
+    [
+        *((each, 0) for each in ("hget h 7", "hmget h a 7", "hlen h", "hexists h 7", "hstrlen h 7", "httl h fields 3 a b 7")),
+        *((each, 0) for each in ("hscan h 0 count 500", "hset h x y", "hdel h a b c")),
+        *((each, 1) for each in ("hset h 7 x", "hsetnx h 7 x", "hdel h 7 7 a", "hincrby h 7 -1", "hincrbyfloat h 7 0.5")),
+        *((each, 2) for each in ("hexpire h 900 fields 2 7 a", "hpersist h fields 2 7 b", "hgetdel h fields 2 7 a")),
+        *((each, 2) for each in ("hgetex h persist fields 2 7 b", "hsetex h fnx keepttl fields 1 7 x")),
+    ],
+)
+def test_command_leaves_the_expired_fields_that_it_does_not_name(
+    monkeypatch: pytest.MonkeyPatch, request_: str, removed: int
+) -> None:
+    client, reference = with_many_expired_fields(monkeypatch), with_many_expired_fields(monkeypatch)
+    run(reference, "hkeys h")
+    assert sorted(run(client, request_).split()) == sorted(run(reference, request_).split())
+    # The number of fields is an argument too.
+    assert (client.session.store.expired_fields, reference.session.store.expired_fields) == (removed, 200)
+    for each in ("hlen h", "httl h fields 3 a b 7", "hgetall h", "exists h"):
+        assert run(client, each) == run(reference, each)
+
+
+def test_scan_finds_all_live_fields_while_the_expired_ones_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = with_many_expired_fields(monkeypatch)
+    run(client, "hset h " + " ".join(f"x{number} v" for number in range(200)))
+    cursor, found = "", set()
+    while cursor != "0":
+        cursor, *fields = run(client, f"hscan h {cursor or 0} count 30 novalues").split()
+        found.update(fields)
+        client.session.store.expire_fields()
+    assert found == {"a", "b", "c", *(f"x{number}" for number in range(200))}
