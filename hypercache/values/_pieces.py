@@ -50,6 +50,7 @@ def untagged_pieces(large: LargeValue) -> Iterator[Piece]:
         yield from value.encoded_pages()
     elif kind.values is Stream:
         yield from _stream_pieces(value)
+        yield from large.version.release()
     elif kind.values is ExpiringHash:
         yield array_header(2) + array_header(2 * count)
         deadlines = []

@@ -44,6 +44,7 @@ def rdb_pieces(large: LargeValue, encode: Callable[[list[Any]], bytes]) -> Itera
     kind = version.kind.values
     if kind is Stream:
         yield from rdb.stream_pieces(large.value)
+        yield from version.release()
     elif kind not in TYPES:
         # The pieces of a blob or of a plug-in's value are not copies.
         yield from rdb.own_module_pieces(list(untagged_pieces(large)))

@@ -4,11 +4,12 @@ A snapshot reads a large value in batches, between which commands run. A writer 
 
     value                    the writer gets                  the snapshot keeps
     hash, set, sorted set    the value itself                 a `Version`: the old state of each element that changes
-    list, stream, blob       a copy that shares the blocks    the value itself
+    stream                   the value itself                 a `Version`: the nodes, and the pending entries that change
+    list, blob               a copy that shares the blocks    the value itself
     any small value          a copy                           the value itself
 
-A hash, set or sorted set has its versions in the attribute ``versions``, by a weak reference to their snapshot. Its methods tell
-each of them before they change an element. The compiled commands do not, so they leave writes to Python while a table
+A hash, set, sorted set or stream has its versions in the attribute ``versions``, by a weak reference to their snapshot. Its methods
+notify each of them before they change an element. The compiled commands do not, so they leave writes to Python while a table
 has a snapshot. A Raft snapshot is read on another thread, so one lock guards all versions.
 """
 
@@ -23,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sortedcontainers import SortedList
 
 from hypercache.limits import KIB
+from hypercache.values._frozen_streams import frozen_stream
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
@@ -70,6 +72,10 @@ class Version:
         """Return the next elements of a collection as one flat list, which may be empty."""
         begin, self._position = self._position, min(self.count, self._position + self._step)
         return self._rows(value, begin, self._position)
+
+    def release(self) -> Iterator[bytes]:
+        """Free in steps what only this version has, after it was read. Yield an empty piece after each step."""
+        return iter(())
 
     def _rows(self, value: Any, begin: int, end: int) -> list[Any]:
         if self.kind.values is List:
@@ -188,17 +194,36 @@ class FieldVersion(Version):
         return list(chain.from_iterable(zip(*columns, strict=True)))
 
 
+class StreamVersion(Version):
+    """A version of a stream. It is read as the stream ``frozen``."""
+
+    def __init__(self, value: Stream) -> None:
+        super().__init__(value)
+        self.frozen: Final = frozen_stream(value)
+        self.node_ids = set(map(id, value.nodes))  # the nodes that a writer must copy
+
+    def release(self) -> Iterator[bytes]:
+        """See `Version.release`. The writers may have removed all nodes from the stream."""
+        self.node_ids, self.frozen.groups, nodes = set(), {}, self.frozen.nodes
+        step = batch_count(len(nodes), self.size)
+        while nodes:
+            del nodes[-step:]
+            yield b""
+
+
 class LargeValue:
     """A large value as it was when a snapshot was taken.
 
     Attributes:
         value: the stored object, without tags. A hash, set or sorted set may have changed since: read those with `batches`.
+            For a stream it is a read-only copy.
         tags: the tag list.
         version: its type, size and number of elements.
     """
 
     def __init__(self, stored: Any, version: Version) -> None:
-        self.value: Final = without_tags(stored)
+        self._stored: Final = stored  # without a reference, the table would begin to free its parts
+        self.value: Final[Any] = version.frozen if isinstance(version, StreamVersion) else without_tags(stored)
         self.tags: Final[bytes] = stored.tags if type(stored) is Tagged else b""
         self.version: Final = version
 
@@ -245,13 +270,15 @@ def _version(value: Any, snapshot: object) -> Version:
         value.versions = {}
     version: Version | None = value.versions.get(weakref.ref(snapshot))
     if version is None:
-        version = value.versions[weakref.ref(snapshot, value.versions.pop)] = _new_version(value)
+        version = value.versions[weakref.ref(snapshot, value.versions.pop)] = (
+            StreamVersion(value) if type(value) is Stream else _new_version(value)
+        )
     return version
 
 
 def _new_version(value: Any) -> Version:
     if isinstance(value, Hash):
         return FieldVersion(value)
-    if not hasattr(value, "versions"):
+    if type(value) is Stream or not hasattr(value, "versions"):
         return Version(value)
     return ScoreVersion(value) if type_of(value).values is SortedSet else IndexVersion(value)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import chain, islice
 from operator import ge, itemgetter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -17,7 +17,7 @@ from hypercache.values.members import cost_of
 from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from hypercache.values.encoding_limits import Packing
 
@@ -81,7 +81,7 @@ class Node(msgspec.Struct, array_like=True):
 
 
 class Pending(msgspec.Struct, array_like=True):
-    """An entry that was delivered but not acknowledged."""
+    """An entry that was delivered but not acknowledged. Replace it to change it, because a snapshot may share it."""
 
     consumer: bytes  # its current owner
     time_ms: int  # last delivery time, in Unix milliseconds
@@ -91,13 +91,21 @@ class Pending(msgspec.Struct, array_like=True):
 class Deliveries(dict[Id, Pending]):
     """A pending entries list (PEL), by id."""
 
-    __slots__ = ("order",)
+    __slots__ = ("order", "versions")
 
     def __init__(self) -> None:
         self.order: list[Id] = []  # sorted ids; most arrive in order, and removed ones are purged lazily
+        self.versions: tuple[Callable[[], Any], ...] = ()  # weak references to each `FrozenDeliveries` of it
+
+    def _before_change(self, entry: Id) -> None:
+        for reference in self.versions:
+            if (version := reference()) is not None:
+                version.save(entry)
 
     def put(self, entry: Id, pending: Pending) -> None:
         """Add or update an entry."""
+        if self.versions:
+            self._before_change(entry)
         order = self.order
         if entry not in self:
             if not order or entry > order[-1]:
@@ -110,6 +118,8 @@ class Deliveries(dict[Id, Pending]):
 
     def take(self, entry: Id) -> Pending | None:
         """Remove and return an entry, or None if it is absent."""
+        if self.versions:
+            self._before_change(entry)
         pending = self.pop(entry, None)
         if len(self.order) > 2 * len(self) + _STALE_IDS_COUNT:
             self.order = [each for each in self.order if each in self]
@@ -213,7 +223,7 @@ class Group:
 class Stream:
     """A stream value. Unlike other collections, it exists even when empty."""
 
-    __slots__ = ("_bytes", "_count", "_shared", "added", "deleted_id", "groups", "last_id", "nodes", "pending_total")
+    __slots__ = ("_bytes", "_count", "_shared", "added", "deleted_id", "groups", "last_id", "nodes", "pending_total", "versions")
 
     def __init__(self) -> None:
         # `last_id`: the highest id ever added.
@@ -225,6 +235,7 @@ class Stream:
         self.pending_total = PendingTotal()
         self._count = self._bytes = 0
         self._shared: set[int] | None = None  # the ids of the `Node` objects that another stream may have too
+        self.versions: dict[Any, Any] | None = None  # see `hypercache.values._versions`
 
     def __len__(self) -> int:
         return self._count
@@ -383,7 +394,9 @@ class Stream:
         node = self.nodes[number]
         if self._shared and id(node) in self._shared:
             self._shared.remove(id(node))
-            node = self.nodes[number] = node.copied()
+        elif not (self.versions and any(id(node) in each.node_ids for each in list(self.versions.values()))):
+            return node
+        node = self.nodes[number] = node.copied()
         return node
 
     def _remove(self, node: Node, index: int, count: int) -> None:

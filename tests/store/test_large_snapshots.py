@@ -20,7 +20,7 @@ from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import Encoded, _pieces, _rdb_pieces, _versions, decoded, encoded, rdb, type_of
 from hypercache.values._pieces import encoded_pieces, is_plain_string
-from hypercache.values._versions import LargeValue, large_value
+from hypercache.values._versions import LargeValue, large_value, unchanging
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.rdb_modules import NO_CONVERTERS
 from hypercache.values.tags import pack_tags, with_tags, without_tags
@@ -58,12 +58,15 @@ VALUES: Final = {
     ),
     "stream": (
         "|".join(["XADD k 1-* f v"] * 350 + ["XGROUP CREATE k g 0", "XREADGROUP GROUP g c COUNT 40 STREAMS k >"]),
-        "XADD k 1-* f #|XREADGROUP GROUP g c% COUNT 2 STREAMS k >|XACK k g 1-%|XDEL k 1-# 1-3%|XTRIM k MINID 1-%",
+        (
+            "XADD k 1-* f #|XREADGROUP GROUP g c% COUNT 2 STREAMS k >|XACK k g 1-%|XDEL k 1-# 1-3%|XTRIM k MINID 1-%"
+            "|XREADGROUP GROUP g c COUNT 9 STREAMS k 1-%|XCLAIM k g c% 0 1-% 1-# FORCE|XGROUP DELCONSUMER k g c%"
+        ),
     ),
     "blob": ("BF.RESERVE k 0.001 9000", "BF.ADD k #"),
 }
 KINDS = pytest.mark.parametrize("kind", VALUES)
-IN_PLACE: Final = ("set", "hash", "sorted set", "field TTLs")
+IN_PLACE: Final = ("set", "hash", "sorted set", "field TTLs", "stream")
 
 
 @pytest.fixture(autouse=True)
@@ -309,11 +312,29 @@ def test_a_writer_copies_only_the_stream_nodes_that_it_changes() -> None:
     before = only_value(frozen).value
     expected = encoded(before)
     assert [old is new for old, new in zip(before.nodes, store.get(b"k").nodes, strict=True)] == [True, True, True, False]
-    # The compiled commands run again, and must copy too.
+    # A stream that has moved is a copy. The compiled commands run on it again, and must copy too.
+    store.put(b"k", store.unshared(b"k", store.get(b"k")))
     del frozen
     for command in ("XDEL k 1-5", *(f"XDEL k 1-{number}" for number in range(299, 351)), "XADD k 1-* f v"):
         client.run(*command.split())
     assert encoded(before) == expected
+
+
+@needs_core
+@pytest.mark.parametrize("encode", [encoded_pieces, encode_large])
+def test_a_writer_saves_only_the_pending_entries_that_it_changes(encode: Any) -> None:
+    client = create("stream")
+    store = client.session.store
+    expected, frozen = b"".join(encode(unchanging(store.get(b"k")))), store.freeze(reads_versions=True)
+    for command in ("XACK k g 1-3", "XREADGROUP GROUP g c COUNT 1 STREAMS k 1-7", "XREADGROUP GROUP g d STREAMS k >"):
+        client.run(*command.split())
+    large = only_value(frozen)
+    assert list(large.value.groups[b"g"].pending._old) == [(1, 3), (1, 8)]
+    client.run("XGROUP", "DELCONSUMER", "k", "g", "c")
+    client.run("XTRIM", "k", "MAXLEN", 0)
+    assert b"".join(encode(large)) == expected
+    # The removed nodes were freed between the last pieces.
+    assert not large.value.nodes
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -302,7 +302,8 @@ def _history(session: Session, value: Stream, group: Group, reading: _ReadOption
             # The entry was deleted after its delivery.
             found.append(array([bulk(id_text(entry)), null_array(session.resp)]))
         else:
-            pending[entry].time_ms = session.store.now_ms
-            pending[entry].count += 1
+            again = Pending(reading.consumer, session.store.now_ms, pending[entry].count + 1)
+            pending.put(entry, again)
+            group.pending.put(entry, again)
             found.append(entry_reply((entry, fields)))
     return array(found)
