@@ -48,6 +48,17 @@ def test_patch_leaves_shared_references_unchanged(holder: str) -> None:
     assert (held if isinstance(held, bytes) else next(iter(held.records()))[1]) == bytes(LONG)
 
 
+@pytest.mark.skipif(not COMPILED, reason="the pure table copies a string for each write")
+def test_only_the_first_patch_during_a_snapshot_copies_the_string() -> None:
+    store, _ = with_long_string()
+    frozen = store.freeze()
+    store.patch(b"a", 0, b"one", (b"SETRANGE",))
+    address = id(store.peek(b"a"))
+    store.patch(b"a", 3, b"two", (b"SETRANGE",))
+    assert (id(store.peek(b"a")), store.peek(b"a")[:6]) == (address, b"onetwo")
+    assert list(frozen.records()) == [(b"a", bytes(LONG), 0)]
+
+
 @pytest.mark.parametrize("old", [None, b"", b"short", b"x" * LONG])
 @pytest.mark.parametrize("at", [0, 3, 40, 8 << 20])
 def test_patch_writes_at_the_offset_for_any_old_value(old: bytes | None, at: int) -> None:

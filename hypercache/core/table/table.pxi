@@ -317,8 +317,12 @@ cdef class Table:
         cdef ObjectRef stored
         cdef PyObject* text
         cdef Py_ssize_t size
-        if record == NULL or record.value_size != OBJECT or self.copies:
+        if record == NULL or record.value_size != OBJECT:
             return -1
+        if self.reader != NULL:
+            # This gives the snapshot its own reference, if it still needs the string.
+            self.retime(key, deadline_of(record), self.stamp_of(key))
+            record = self.find(key)
         stored = object_ref_of(record)
         if type(<object>stored.value) is not bytes or Py_REFCNT(stored.value) != 1:
             return -1
