@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from hypercache.levels import ASYNC
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.slots import slot_of
+from hypercache.store.rdb_snapshot import follow_exchange
 from hypercache.store.replica import MS_SHIFT
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK
 from hypercache.values.tags import with_tags
@@ -202,11 +203,10 @@ def _announce(move: Move) -> None:
 
 
 def _exchange_records(store: Store, other: Store) -> None:
-    for snapshot in (*store.open_snapshots(), *other.open_snapshots()):
-        snapshot.detach()
     store.share_snapshots_of(other)
     other.share_snapshots_of(store)
     store.table.exchange(other.table)
+    follow_exchange(store, other)
     store._due, other._due = other._due, store._due
     store._digests, other._digests = other._digests, store._digests
     for each in (store, other):

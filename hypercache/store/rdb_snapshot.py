@@ -134,7 +134,10 @@ class RdbSnapshot:
 
 def open_snapshot(store: Store, owned: bytes, now_ms: int, encode: EncodeRow = backup_entry) -> RdbSnapshot:
     """Take a snapshot for a backup. It is released with its last reference, or when it has been read."""
-    snapshot = RdbSnapshot(store.freeze(reads_versions=True), owned, now_ms, encode)
+    frozen: Any = store.freeze(reads_versions=True)
+    if COMPILED and type(frozen) is Snapshot:
+        frozen.needs_stamps = encode is not backup_entry
+    snapshot = RdbSnapshot(frozen, owned, now_ms, encode)
     store._rdb_snapshots = tuple(map(weakref.ref, (*open_snapshots(store), snapshot)))
     return snapshot
 
@@ -142,6 +145,14 @@ def open_snapshot(store: Store, owned: bytes, now_ms: int, encode: EncodeRow = b
 def open_snapshots(store: Store) -> list[RdbSnapshot]:
     """Return the snapshots that backups are reading."""
     return [each for reference in store._rdb_snapshots if (each := reference()) is not None and not each.is_finished]
+
+
+def follow_exchange(store: Store, other: Store) -> None:
+    """After two stores have swapped their records, list each snapshot at the store whose table it now reads."""
+    both = (store, other)
+    found = [(getattr(each._frozen, "table", owner.table), each) for owner in both for each in open_snapshots(owner)]
+    for owner in both:
+        owner._rdb_snapshots = tuple(weakref.ref(each) for table, each in found if table is owner.table)
 
 
 def prepare_freeze(store: Store) -> bool:

@@ -13,6 +13,8 @@ from hypercache.errors import CommandError
 from hypercache.resp._limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
 from hypercache.resp.snapshots import Pages, Snapshots
 from hypercache.slots import SLOTS, slot_of
+from hypercache.store._relocation import Swap
+from hypercache.store.table import ORIGIN_MASK
 from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import rdb
 from hypercache.values.sets import Set
@@ -129,3 +131,25 @@ def test_second_backup_is_refused_until_the_first_is_scanned_in_the_background()
     assert second.ask("HYPERCACHE.SNAPSHOT", "OPEN") == b"OK"
     for client, count_ in ((first, 10_000), (second, 11_000)):
         assert sum(page[0] for page in iter(partial(client.ask, "HYPERCACHE.SNAPSHOT", "READ"), None)) == count_
+
+
+@pytest.mark.skipif(not COMPILED, reason="the pure table copies all records for a snapshot")
+def test_swap_neither_reads_nor_copies_the_records_of_a_backup():
+    store, other = filled(), make()
+    expected = saved(store.open_snapshot(ALL, NOW))
+    snapshot, address = store.open_snapshot(ALL, NOW), store.table.address_of(b"1")
+    Swap((store, other), store.next_stamp() | ORIGIN_MASK).run()
+    assert (other.table.address_of(b"1"), len(snapshot._encoded)) == (address, 0)
+    assert (store.open_snapshots(), other.open_snapshots()) == ([], [snapshot])
+    assert not (store.is_being_saved() or other.is_being_saved())
+    assert type(other.freeze()).__name__ != "EagerSnapshot"
+    assert saved(snapshot) == expected
+
+
+def test_snapshot_for_an_external_replica_keeps_its_stamps_after_a_swap():
+    store, stamps = make(), []
+    store.put(b"k", Tagged(b"v", pack_tags([b"tag"])))
+    snapshot, stamp = store.open_snapshot(ALL, NOW, lambda row: stamps.append(row[3]) or b""), store.stamp
+    Swap((store, make()), store.next_stamp() | ORIGIN_MASK).run()
+    snapshot.read(100)
+    assert stamps == [stamp]

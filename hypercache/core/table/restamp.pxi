@@ -39,7 +39,7 @@ cdef uint64_t sum_clocks(Node* node, int depth, uint64_t above, int64_t until_ms
 
 
 cdef void set_clocks(Table table, Node* node, int depth, uint64_t clock) noexcept:
-    """Change the records in place. No snapshot may be reading them."""
+    """Change the records in place. No snapshot may need their stamps."""
     cdef uint64_t* entries = <uint64_t*>node.ptr
     cdef uint32_t i
     if not node.count:
@@ -65,7 +65,7 @@ cdef int restamp_all(Table table, uint64_t clock) except -1:
     if table.flushed:
         raise MemoryError
     table.clock = max(table.clock, clock)
-    if table.reader == NULL:
+    if table.reader == NULL or not (<Snapshot>table.reader).needs_stamps:
         set_clocks(table, &table.root, 0, clock)
         return 0
     for slot in range(SLOT_MASK + 1):

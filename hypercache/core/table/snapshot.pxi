@@ -22,9 +22,11 @@ cdef class Snapshot:
 
     Attributes:
         count: number of records.
+        table: the table that has its records, or had them last.
+        needs_stamps: if False, `Table.restamp` does not preserve its stamps.
     """
 
-    cdef Table table
+    cdef readonly Table table
     # The detached index after a flush; None while the records are still in the table.
     cdef DetachedTree tree
     cdef IndexCursor position
@@ -35,12 +37,14 @@ cdef class Snapshot:
     # The large values that were returned. Python's reference may become the last one, and dropping that would free them at once.
     cdef list returned
     cdef readonly Py_ssize_t count
+    cdef public bint needs_stamps
     cdef object __weakref__
 
     def __cinit__(self, Table table):
         restore_all(table)
         self.table = table
         self.count = table.root.count
+        self.needs_stamps = True
         self.position.length = 0
         self.returned = []
         table.reader = <PyObject*>self
