@@ -131,11 +131,24 @@ def _rename(system: System, _: Data) -> None:
 
 
 def _set_deadline(system: System, data: Data) -> None:
-    """Give all keys the same deadline. A first pass shows how long that takes."""
+    _expire_together(system, f"PEXPIREAT {data.key} DEADLINE", data.keys)
+
+
+def _set_field_deadline(system: System, data: Data) -> None:
+    system.ask("HSET", LARGE, "lasting", "value")
+    _expire_together(system, f"HPEXPIREAT {LARGE} DEADLINE FIELDS 1 {RANDOM}", data.size)
+
+
+def _expire_together(system: System, request: str, count: int) -> None:
+    """Give ``count`` keys or fields the same DEADLINE. A first pass shows how long that takes."""
     began = time.time()
-    system.send(f"EXPIRE {data.key} 36000", data.keys)
+    system.send(request.replace("DEADLINE", str(int((began + 36000) * 1000))), count)
     system.prepare()
-    system.send(f"PEXPIREAT {data.key} {int((time.time() + 1.5 * (time.time() - began) + 1) * 1000)}", data.keys)
+    system.send(request.replace("DEADLINE", str(int((time.time() + 1.5 * (time.time() - began) + 1) * 1000))), count)
+
+
+def _wait_for_field_expiry(system: System, _: Data) -> None:
+    wait_until(lambda: system.ask("HLEN", LARGE) == 1, "the expiry")
 
 
 def _wait_until_empty(system: System, _: Data) -> None:
@@ -218,10 +231,16 @@ WORKS: Final = {
     "rename": Work(_rename, applies=_is_large),
     "snapshot-write": Work(_save_and_write, changes_data=True),
     "expiry": Work(_wait_until_empty, _set_deadline, changes_data=True),
+    "field-expiry": Work(
+        _wait_for_field_expiry, _set_field_deadline, lambda data: data.kind == "field-ttls" and _is_large(data), changes_data=True
+    ),
     "evict": Work(_evict, changes_data=True),
     "unlink": Work(lambda system, _: system.ask("UNLINK", LARGE), applies=_is_large, changes_data=True),
     "flush": Work(lambda system, _: system.ask("FLUSHALL ASYNC"), changes_data=True),
     "swapdb": Work(lambda system, _: system.ask("SWAPDB 0 1"), share=_SWAPPED_SHARE, changes_data=True),
+    "backup-swapdb": Work(
+        lambda system, _: system.back_up(partial(system.ask, "SWAPDB 0 1")), share=_SWAPPED_SHARE, changes_data=True
+    ),
     "join": Work(lambda system, _: system.join(), changes_servers=True),
     "libraries": Work(
         lambda system, _: system.copy_to_replica(),

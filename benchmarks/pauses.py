@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import math
+import time
 from contextlib import ExitStack
 from itertools import product
 from statistics import median
@@ -38,6 +39,7 @@ _REPAIR_KEYS_PER_SECOND: Final = 100_000
 
 _SETUPS: Final = {"one": Setup(1, sharding="off", log=True), "three": Setup(3, sharding="off", log=True)}
 _SHAPES: Final = (SMALL, LARGE)
+_ALONE: Final = "no-peer"
 _NO_DATA: Final = Data("string", SMALL, 0)
 
 
@@ -47,11 +49,12 @@ class Case(msgspec.Struct, frozen=True):
     setup: str
     data: Data
     work: str
+    skips_peer: bool = False
 
     @property
     def has_peer(self) -> bool:
-        """Whether Valkey has a counterpart."""
-        return WORKS[self.work].has_peer and KINDS[self.data.kind].has_peer
+        """Whether Valkey runs a counterpart."""
+        return not self.skips_peer and WORKS[self.work].has_peer and KINDS[self.data.kind].has_peer
 
     def __str__(self) -> str:
         data = f" {self.data.shape} {self.data.kind} ({self.data.size:,})" if self.data.size else ""
@@ -68,7 +71,7 @@ class Pause(msgspec.Struct, frozen=True):
 def selected(only: Sequence[str], size: int) -> list[Case]:
     """Return the cases in the order in which they run. ``only`` restricts each dimension of which it names a part."""
     dimensions: tuple[Collection[str], ...] = (_SETUPS, KINDS, _SHAPES, WORKS)
-    parts = [part for each in dimensions for part in each]
+    parts = [part for each in dimensions for part in each] + [_ALONE]
     if unknown := set(only).difference(parts):
         raise click.UsageError(f"There is no part {', '.join(sorted(unknown))}, but: {', '.join(parts)}.")
     setups, kinds, shapes, works = ([part for part in each if part in only] or list(each) for each in dimensions)
@@ -83,7 +86,7 @@ def selected(only: Sequence[str], size: int) -> list[Case]:
         cases += [
             Case(setup, _NO_DATA, name) for name, work in possible.items() if not work.applies and (name in only or not names_data)
         ]
-    return cases
+    return [msgspec.structs.replace(each, skips_peer=_ALONE in only) for each in cases]
 
 
 def run(rounds: int, quick: bool, only: Sequence[str] = (), size: int | None = None) -> list[Row]:
@@ -116,8 +119,10 @@ def _measure_all(cases: Sequence[Case], repair_seconds: float) -> Iterator[tuple
             if setup != running:
                 stack.close()
                 both, running, held = stack.enter_context(systems(setup, repair_seconds)), setup, {}
+            began = time.monotonic()
             pauses = [_measure(case, system, held) for system in both[: 1 + case.has_peer]]
-            click.echo(f"{case}: " + " | ".join(f"{each.wait_ms:.0f} ms ({each.note})" for each in pauses), err=True)
+            waits = " | ".join(f"{each.wait_ms:.0f} ms ({each.note})" for each in pauses)
+            click.echo(f"{case}: {waits}, in {time.monotonic() - began:.0f} s", err=True)
             if work.changes_servers or any(math.isinf(each.wait_ms) for each in pauses):
                 running = None
             yield pauses[0], pauses[1] if case.has_peer else None

@@ -44,6 +44,10 @@ def test_only_restricts_each_dimension_that_it_names(only: str, expected: list[s
     assert list(map(str, selected(only.split(), 1000))) == expected
 
 
+def test_peer_can_be_skipped() -> None:
+    assert [selected(["one", "handshakes", *more], 1000)[0].has_peer for more in ([], ["no-peer"])] == [True, False]
+
+
 def test_no_part_has_the_name_of_a_benchmark_which_would_run_instead() -> None:
     assert not {*KINDS, *WORKS} & set(NAMES)
 
