@@ -57,10 +57,10 @@ class Candidate:
         if result is VoteResult.LOST:
             raft.become_follower(raft.term, 0)
         elif result is VoteResult.WON:
-            if self.pre:
-                raft.elect()
-            else:
+            if not self.pre:
                 raft.become_leader()
+            elif not raft.is_disk_blocked:
+                raft.elect()
 
     def tick(self) -> None:
         """Restart the campaign after an election timeout."""

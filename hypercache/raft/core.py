@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import ConsistencyError, NotLeaderError, RaftError
 from hypercache.raft import elections, forwarding
+from hypercache.raft._limits import RAFT_HELD_RESPONSES_MAX_COUNT
 from hypercache.raft.candidate import Candidate
 from hypercache.raft.follower import Follower
 from hypercache.raft.leader import Leader, require_leader
@@ -87,6 +88,7 @@ class Raft:
         self.vote = state.vote  # the node voted for in this term; 0 for none
         self.leader = 0  # the term's leader; 0 if unknown
         self.durable_vote = (state.term, state.vote)  # term and vote as stored on disk
+        self.is_disk_blocked = False  # whether no vote could be made durable now, so that the node stays out of elections
         self.outbox = Outbox()
         self.reads: list[ReadState] = []  # reads for the next Ready
         self.answers: list[ProposeResponse] = []  # responses to forwarded proposals, for the next Ready
@@ -192,7 +194,7 @@ class Raft:
         if self.options.lease_ticks and self.has_live_leader and self.log.configuration.members() != (self.node_id,):
             raise RaftError("the previous leader's lease may still be valid")
         self.has_ready = True
-        if not self.options.pre_vote:
+        if not (self.options.pre_vote or self.is_disk_blocked):
             self.elect()
             return
         self.leader = 0
@@ -321,6 +323,14 @@ class Raft:
         """Report that a peer is alive but cannot respond now. It counts for the leader's quorum check, and for nothing else."""
         if node_id in self.progress:
             self.progress[node_id].active = True
+
+    def report_disk(self, *, is_late: bool, is_blocked: bool) -> None:
+        """Report whether the disk delays or refuses a write, and whether that is likely to last.
+
+        While it is late, the node follows its leader and applies committed entries from memory, and acknowledges none of them.
+        """
+        self.log.is_write_late, self.is_disk_blocked = is_late, is_blocked
+        self.has_ready = self.has_ready or self.log.can_apply
 
     def hung_up(self, node_id: int) -> None:
         """Report that a peer closed its link, which most likely means that its process has exited.
@@ -470,16 +480,22 @@ class Raft:
         self._follow_leader(sender, message.term)
         assert isinstance(self.role, Follower)
         response = self.role.append(message)
-        log = self.log
-        if self.durable_vote[0] == self.term:
-            if not response.success or response.conflict_index <= log.durable:
+        log, has_term = self.log, self.durable_vote[0] == self.term
+        if has_term or log.is_write_late:
+            kept = log.durable if has_term else self._durable_in_any_term()
+            if not response.success or response.conflict_index <= kept:
                 self.outbox.reply(sender, response, exchange)
                 return
-            if not message.entries and log.durable and log.durable >= log.first_index - 1:
-                # A slow disk must not look like a dead node or delay reads: answer heartbeats at once with the durable index.
-                self.outbox.reply(sender, AppendResponse(self.term, True, log.durable, log.term_of(log.durable)), exchange)
+            may_wait = message.entries and has_term and self.outbox.held_count < RAFT_HELD_RESPONSES_MAX_COUNT
+            if not may_wait and kept and kept >= log.first_index - 1:
+                # A slow disk must not look like a dead node or delay reads: answer at once with the durable index.
+                self.outbox.reply(sender, AppendResponse(self.term, True, kept, log.term_of(kept)), exchange)
                 return
         self.outbox.promise(sender, response, exchange)
+
+    def _durable_in_any_term(self) -> int:
+        """Return the last index that stays on disk even if a crash loses the term, and an earlier leader is followed again."""
+        return min(self.log.durable, self.log.committed)
 
     def _on_append_response(self, sender: int, message: AppendResponse, exchange: int) -> object:
         if message.term > self.term:

@@ -35,7 +35,7 @@ def on_pre_vote_request(raft: Raft, sender: int, message: PreVoteRequest, exchan
     granted = (
         message.term > raft.term
         and _knows_members(raft)
-        and not raft.has_live_leader
+        and not (raft.has_live_leader or raft.is_disk_blocked)
         and raft.log.up_to_date(message.last_log_index, message.last_log_term)
     )
     raft.outbox.reply(sender, PreVoteResponse(message.term if granted else raft.term, granted), exchange)
@@ -64,5 +64,5 @@ def on_pre_vote_response(raft: Raft, sender: int, message: PreVoteResponse, exch
 
 def on_timeout_now(raft: Raft, sender: int, message: TimeoutNow, exchange: int) -> None:
     """Campaign immediately, for a leadership transfer."""
-    if message.term == raft.term and raft.leader == sender and raft.promotable:
+    if message.term == raft.term and raft.leader == sender and raft.promotable and not raft.is_disk_blocked:
         raft.elect(transfer=True)

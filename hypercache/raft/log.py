@@ -56,6 +56,7 @@ class RaftLog:
         "durable",
         "first_index",
         "handed",
+        "is_write_late",
         "last_index",
         "snapshot",
     )
@@ -63,6 +64,7 @@ class RaftLog:
     def __init__(self, snapshot: SnapshotMeta, entries: Iterable[LogEntry] = ()) -> None:
         self._reset(snapshot)
         self.durable = snapshot.index  # the highest index on this node's disk
+        self.is_write_late = False  # set by the driver while the disk delays or refuses a write
         # The last index of each batch that was handed out and is not yet known to be durable; a truncation lowers them.
         self._pending: dict[int, int] = {}
         self.append(entries)
@@ -221,12 +223,17 @@ class RaftLog:
     @property
     def can_apply(self) -> bool:
         """Whether `take_committed` would return entries."""
-        return self.applied < self.committed and self.applied < self.durable
+        return self.applied < self.committed and (self.applied < self.durable or self._applies_unsynced)
+
+    @property
+    def _applies_unsynced(self) -> bool:
+        """A committed entry is durable on a majority, so it need not wait for this disk. It must wait for a snapshot before it."""
+        return self.is_write_late and self.durable >= self.snapshot.index
 
     def take_committed(self) -> tuple[int, tuple[LogEntry, ...]]:
-        """Return the first index and the entries to apply next: those that are committed and locally durable."""
+        """Return the first index and the entries to apply next: committed and, unless the disk is late, locally durable."""
         first = self.applied + 1
-        last = min(self.committed, self.durable)
+        last = self.committed if self._applies_unsynced else min(self.committed, self.durable)
         if last < first:
             return first, ()
         self.applied = last

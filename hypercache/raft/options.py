@@ -33,8 +33,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             6.4.1); 0 disables leases. Requires `check_quorum`, and that no member's ticks are stretched by more than
             ``(election_ticks - 1) / lease_ticks``.
         append_max_bytes: maximum size of the entries in one AppendEntries. A larger entry is sent alone.
-        inflight_max_count: maximum number of unacknowledged non-empty AppendEntries per follower.
-        inflight_max_bytes: maximum total size of their entries.
+        inflight_max_count: maximum number of non-empty AppendEntries in transit to a follower.
+        inflight_max_bytes: maximum total size of the entries that a follower has not acknowledged as durable.
         uncommitted_max_bytes: size of uncommitted entries above which a leader rejects proposals.
         catch_up_max_bytes: how much log a leader keeps after a snapshot in transfer, so that the follower can continue from it.
         chunk_bytes: size of snapshot chunks.

@@ -54,6 +54,11 @@ class Outbox:
         """Send a response once all current state is durable."""
         self._unsynced.append(_Unsynced(Outbound(to, message, exchange, True)))
 
+    @property
+    def held_count(self) -> int:
+        """The number of messages that wait for an fsync."""
+        return len(self._unsynced)
+
     def bind(self, number: int) -> None:
         """Assign the held messages to the newest unsynced Ready. 0 means that all is durable, and releases them."""
         unsynced = self._unsynced

@@ -115,8 +115,13 @@ class Progress:
         self._unmatched = 0
 
     def window_open(self, max_count: int, max_bytes: int) -> bool:
-        """Return whether the window allows another AppendEntries. The last one may exceed the byte limit."""
-        return len(self._inflight) < max_count and self._inflight_bytes < max_bytes
+        """Return whether the window allows another AppendEntries. The last one may exceed the byte limit.
+
+        Bytes count until they are durable, requests only until they have arrived. So a follower with a hung disk gets entries.
+        """
+        inflight = self._inflight
+        has_room = len(inflight) < max_count or inflight[-max_count].exchange <= self.acked_exchange
+        return has_room and self._inflight_bytes < max_bytes
 
     def sent(self, request: Request) -> None:
         """Record a sent AppendEntries."""

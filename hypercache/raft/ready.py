@@ -14,6 +14,8 @@ advanced. The core holds them back, so a driver cannot send them too early.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from hypercache.raft.snapshot import Chunk, SnapshotMeta
@@ -64,3 +66,7 @@ class Ready(msgspec.Struct, frozen=True):
     def must_sync(self) -> bool:
         """Whether something must be durable before `advance`."""
         return self.number > 0
+
+
+PROBE: Final = Ready()
+"""Has no work, but makes the storage test its disk with a synced write."""

@@ -242,8 +242,12 @@ class Replication:
     def _back_off(self, progress: Progress, message: AppendResponse, request: Request) -> None:
         """Move `next` back, skipping one conflicting term per round trip (dissertation, section 3.5)."""
         prev = request.prev
-        if prev <= progress.match or (progress.state is _PROBE and prev != progress.next - 1):
+        is_probing = progress.state is _PROBE
+        if prev != progress.next - 1 if is_probing else prev <= progress.match:
             return
+        if prev <= progress.match:
+            # The probe was sent after the acknowledgement, so the follower has restarted with older files.
+            progress.match = 0
         next_index = message.conflict_index
         if message.conflict_term:
             last = self._raft.log.last_index_of_term(message.conflict_term, prev)

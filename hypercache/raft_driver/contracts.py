@@ -21,7 +21,7 @@ class Storage(Protocol):
     """
 
     def write(self, readies: Sequence[Ready]) -> None:
-        """Write the readies in order, and make them durable with one fsync.
+        """Write the readies in order, and make them durable with one fsync. `hypercache.raft.ready.PROBE` needs one too.
 
         Raises DiskFullError if the disk is full; the log is then unchanged. Raises StorageError if the disk failed; its contents
         are then unknown, and the process must exit.

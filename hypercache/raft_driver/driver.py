@@ -18,9 +18,11 @@ from hypercache.limits import REST_TICK_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
+from hypercache.persistence._disk_watch import FULL, DiskState, DiskWatch
 from hypercache.raft import EntryType, Raft, Ready
 from hypercache.raft.leader import Leader
 from hypercache.raft.log import UNKNOWN_TERM
+from hypercache.raft.ready import PROBE
 from hypercache.raft.sessions import proposal_of
 from hypercache.raft_driver._limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS
 from hypercache.raft_driver.applier import EntryApplier, Loaded
@@ -47,7 +49,7 @@ class Disk(Enum):
 
     HEALTHY = "sound"
     FULL = "full"
-    """Nothing can be made durable, so this node neither leads nor votes."""
+    """Nothing can be made durable, so this node acknowledges nothing and does not vote."""
 
 
 class ConsensusLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,6 +105,8 @@ class Consensus:
         self._writing: list[Ready] = []
         self._waiting: list[Ready] = []
         self._disk = Disk.HEALTHY
+        self.disk_watch = DiskWatch(clock, self._probe_disk, self._bytes_in_write)
+        self.disk_watch.changed.subscribe(self._disk_changed)
         self._turning = False
         self._turn_call: Any = None
         self._tick_call: Any = None
@@ -139,6 +143,7 @@ class Consensus:
         for call in (self._turn_call, self._tick_call, self._retry_call, self._withheld_call):
             if call is not None and call.active():
                 call.cancel()
+        self.disk_watch.stop()
         self._proposals.stop()
         self._reads.stop()
 
@@ -345,11 +350,27 @@ class Consensus:
     def _begin_write(self) -> None:
         batch, self._waiting = self._waiting, []
         self._writing = batch
+        self.disk_watch.began()
         self._journal.write(self._storage, batch, self._written)
+
+    def _probe_disk(self) -> None:
+        if not (self._writing or self._waiting or self.stopped):
+            self._waiting.append(PROBE)
+            self._write()
+
+    def _bytes_in_write(self) -> int:
+        entries = sum(len(entry.data) for ready in self._writing for entry in ready.entries)
+        return entries + sum(len(chunk.data) for ready in self._writing for chunk in ready.chunks)
+
+    def _disk_changed(self) -> None:
+        watch = self.disk_watch
+        self.raft.report_disk(is_late=watch.is_late, is_blocked=watch.state is DiskState.BLOCKED)
+        self.schedule_turn()
 
     def _written(self, _: Any, error: BaseException | None) -> None:
         if self.stopped:
             return
+        self.disk_watch.ended()
         if isinstance(error, DiskFullError):
             self._disk_filled(error)
             return
@@ -360,6 +381,7 @@ class Consensus:
         if self._disk is Disk.FULL:
             self._disk = Disk.HEALTHY
             _log.info("the Raft log is writable again")
+            self.disk_watch.set_refusal("")
         self._note_written()
 
     def _note_written(self) -> None:
@@ -374,6 +396,7 @@ class Consensus:
                 return
             self.raft.advance(ready)
             del batch[0]
+        self._snapshots.save_if_durable()
         self._write()
         self.turn()
 
@@ -385,15 +408,14 @@ class Consensus:
         self._note_written()
 
     def _disk_filled(self, error: BaseException) -> None:
-        """Step down and acknowledge nothing until the disk has space. Retry the write periodically."""
+        """Acknowledge nothing until the disk has space. Retry the write periodically."""
         if self._disk is Disk.HEALTHY:
             self._disk = Disk.FULL
-            _log.critical("{reason}; this node does not take part in Raft until there is disk space", reason=error)
-        self.raft.become_follower(self.raft.term, 0)
+            _log.critical("{reason}; this node acknowledges no Raft entry until there is disk space", reason=error)
+        self.disk_watch.set_refusal(FULL)
         self._waiting = self._writing + self._waiting
         self._writing = []
         self._retry_call = self._clock.callLater(RAFT_DISK_RETRY_SECONDS, self._begin_write)
-        self.schedule_turn()
 
     # Ticks
 
@@ -445,8 +467,7 @@ class Consensus:
         self._next_tick += due * tick
         # More ticks than this have no further effect on the core.
         for number in range(min(due, 2 * self.raft.options.election_ticks)):
-            # A node that cannot persist its vote must not start an election.
-            if number < counted and self._disk is Disk.HEALTHY:
+            if number < counted:
                 self.raft.tick()
             self._proposals.tick()
             self._reads.tick()

@@ -10,7 +10,7 @@ from hypercache.errors import DiskFullError
 from hypercache.raft import Raft, SnapshotMeta
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from hypercache.raft_driver.applier import EntryApplier, Loaded
     from hypercache.raft_driver.contracts import Journal, Storage
@@ -42,6 +42,7 @@ class Snapshots:
         self._failed = failed
         self._prepare_freeze = prepare_freeze
         self._busy = False
+        self._frozen: tuple[SnapshotMeta, Iterable[bytes]] | None = None  # a snapshot that waits for its last entry to be durable
         # Log growth that triggers the next snapshot. It is raised after an attempt fails on a full disk.
         self._wanted_bytes = limits.snapshot_after
 
@@ -61,8 +62,14 @@ class Snapshots:
         if not self._prepare_freeze():
             return
         self._busy = True
-        stream = self._applying.freeze()
-        self._own_journal.run(lambda: self._storage.save_snapshot(meta, stream), lambda _, error: self._saved(meta, error))
+        self._frozen = meta, self._applying.freeze()
+        self.save_if_durable()
+
+    def save_if_durable(self) -> None:
+        """Save the snapshot that was started, unless it is ahead of the log on disk. The core may not compact that far yet."""
+        if self._frozen is not None and self._frozen[0].index <= self._raft.log.durable:
+            (meta, stream), self._frozen = self._frozen, None
+            self._own_journal.run(lambda: self._storage.save_snapshot(meta, stream), lambda _, error: self._saved(meta, error))
 
     def _saved(self, meta: SnapshotMeta, error: BaseException | None) -> None:
         self._busy = False

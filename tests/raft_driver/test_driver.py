@@ -211,7 +211,7 @@ def test_a_pause_ends_the_lease_before_a_read_is_served() -> None:
     assert not late.called
 
 
-def test_a_full_disk_makes_a_leader_step_down_and_it_comes_back() -> None:
+def test_a_leader_with_a_full_disk_commits_and_applies_through_its_followers() -> None:
     group = Group(3)
     leader = group.elect(1)
     group.run(0.05)
@@ -219,17 +219,69 @@ def test_a_full_disk_makes_a_leader_step_down_and_it_comes_back() -> None:
     answer = leader.driver.propose(b"a")
     group.run(0.01)
     assert leader.driver.disk_full
-    assert not leader.driver.leads
-    group.until(lambda: answer.called)
-    assert isinstance(outcome(answer), OutcomeUnknownError), "this node cannot know that the others have it"
-    assert [member.machine.notes for member in (group[2], group[3])] == [[b"a"]] * 2
-    term = group.leader.driver.raft.term
+    assert outcome(answer) == b"1"
+    term = leader.driver.raft.term
     group.run(3)
+    assert [member.machine.notes for member in group.members.values()] == [[b"a"]] * 3
     assert not leader.failures
     leader.disk.error = None
-    group.until(lambda: leader.machine.notes == [b"a"])
+    group.until(lambda: leader.disk.entries == group[2].disk.entries)
     assert not leader.driver.disk_full
-    assert group.leader.driver.raft.term == term, "a node with a full disk disturbs nobody"
+    assert leader.driver.raft.term == term
+
+
+def test_a_follower_with_a_hung_disk_follows_a_new_leader_beyond_the_window_and_acknowledges_nothing() -> None:
+    group = Group(5, options=Options(inflight_max_count=2))
+    group.elect(1)
+    group.run(0.05)
+    sick, durable = group[5], group[5].driver.raft.log.durable
+    sick.journal.held = True
+    group[1].driver.transfer(2)
+    group.run(0.5)
+    for _ in range(8):
+        group[2].driver.propose(b"a")
+        group.run(0.06)
+    group.until(lambda: len(sick.machine.notes) == 8, 1)
+    assert group[2].driver.raft.progress[5].match == durable
+
+
+def test_a_node_with_a_full_disk_stays_out_of_elections() -> None:
+    group = Group(3)
+    group.elect(1)
+    group[2].disk.error = DiskFullError("no space")
+    group[1].driver.propose(b"a")
+    group.run(0.05)
+    term = group[1].driver.raft.term
+    group[1].driver.transfer(2)
+    group.run(0.05)
+    group.cut.add(1)
+    group.run(4.5)
+    assert [(group[each].driver.raft.term, group[each].driver.raft.leader) for each in (2, 3)] == [(term, 0)] * 2
+
+
+def test_a_snapshot_of_entries_that_were_applied_from_memory_waits_for_the_log() -> None:
+    group = Group(3, snapshot_after=100)
+    group.elect(1)
+    group.run(0.05)
+    group[3].journal.held = True
+    group[1].driver.propose(b"a" * 200)
+    group.run(0.5)
+    assert (len(group[3].machine.notes), group[3].disk.snapshot.index) == (1, 0)
+    group[3].journal.held = False
+    group[3].journal.release()
+    group.until(lambda: group[3].disk.snapshot.index, 0.05)
+
+
+def test_a_follower_that_restarts_with_an_older_log_is_sent_the_entries_again() -> None:
+    group = Group(3)
+    group.elect(1)
+    group[1].driver.propose(b"a")
+    group.run(0.05)
+    group[3].kill()
+    del group[3].disk.entries[-1]
+    group[3].start()
+    group[1].driver.lost(3)
+    group.until(lambda: group[3].machine.notes == [b"a"], 0.5)
 
 
 def test_exception_in_tick_stops_the_node(monkeypatch: pytest.MonkeyPatch) -> None:

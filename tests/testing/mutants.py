@@ -322,6 +322,21 @@ def applies_entries_before_local_fsync() -> list[Any]:
 
 
 @mutant
+def applies_entries_before_the_snapshot_that_they_follow() -> list[Any]:
+    return [patch.object(RaftLog, "_applies_unsynced", property(lambda self: self.is_write_late))]
+
+
+@mutant
+def acknowledges_uncommitted_entries_before_the_term_is_durable() -> list[Any]:
+    return [patch.object(core.Raft, "_durable_in_any_term", lambda self: self.log.durable)]
+
+
+@mutant
+def acknowledges_what_it_has_applied_from_memory() -> list[Any]:
+    return [patch.object(core.Raft, "_durable_in_any_term", lambda self: self.log.applied)]
+
+
+@mutant
 def counts_a_truncated_batch_as_durable() -> list[Any]:
     def made_durable(self: RaftLog, number: int) -> None:
         self._pending.pop(number)

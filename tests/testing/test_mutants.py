@@ -28,6 +28,9 @@ SCENARIOS = {
     "keeps_truncated_configurations": simulation.memberships,
     "snapshot_with_the_latest_configuration": simulation.memberships,
     "an_old_snapshot_replaces_a_newer_log": simulation.snapshots,
+    "applies_entries_before_the_snapshot_that_they_follow": simulation.disks,
+    "acknowledges_uncommitted_entries_before_the_term_is_durable": simulation.disks,
+    "acknowledges_what_it_has_applied_from_memory": simulation.disks,
 }
 HARD = frozenset({"counts_votes_of_earlier_terms"})
 """Not found within RUNS: a vote must be delayed by a whole campaign, and decide the next one."""
@@ -50,7 +53,15 @@ def test_mutant_count_and_detection_rate() -> None:
 
 
 @pytest.mark.parametrize(
-    "scenario", [simulation.elections, simulation.partitions, simulation.leases, simulation.memberships, simulation.snapshots]
+    "scenario",
+    [
+        simulation.elections,
+        simulation.partitions,
+        simulation.leases,
+        simulation.memberships,
+        simulation.snapshots,
+        simulation.disks,
+    ],
 )
 def test_without_a_bug_the_same_runs_find_nothing(scenario: simulation.ScenarioMaker) -> None:
     for seed in range(20):

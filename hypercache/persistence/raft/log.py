@@ -20,6 +20,7 @@ from hypercache.persistence.raft.snapshots import Snapshots
 from hypercache.persistence.raft.terms import Terms
 from hypercache.persistence.segments import segment_name
 from hypercache.raft import Configuration, HardState, Ready, SnapshotMeta
+from hypercache.raft.ready import PROBE
 from hypercache.wire.messages import LogBatch, LogEntry
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class RaftStorage:
         return meta
 
     def write(self, readies: Sequence[Ready]) -> None:
-        """Write the readies in order and make them durable with one fsync.
+        """Write the readies in order and make them durable with one fsync. `PROBE` alone writes an empty batch.
 
         Raises DiskFullError if they do not fit. The write is then undone and may be retried; only a completely installed snapshot
         remains, and a log that conflicts with it is dropped at the next start. Raises StorageError if the disk failed: its content
@@ -198,7 +199,7 @@ class RaftStorage:
                 frames.clear()
                 terms = self._terms.copy()
             state = _add_frames(ready, state, terms, frames)
-        if frames:
+        if frames or any(ready is PROBE for ready in readies):
             self._append(frames)
             self._terms = terms
         self._state = state

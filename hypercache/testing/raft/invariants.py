@@ -57,6 +57,10 @@ class _View:
         self.durable: ShadowLog | None = None
         self.begin(None)
 
+    @property
+    def commit_now(self) -> int:
+        return 0 if self.node is None else self.node.raft.commit
+
     def begin(self, node: Watched | None) -> None:
         self.node = node  # None while it is down
         # `term`, `role`, `commit`, `applied`, `snapshot`: as last observed in this run.
@@ -209,7 +213,8 @@ class Invariants:
             case VoteRequest(term, candidate):
                 self._voted(node, view, term, candidate)
             case AppendResponse(term, True, index, entry_term):
-                if state.term < term or (state.term == term and not durable.holds(index, entry_term)):
+                # Until the term is durable, an earlier leader could replace any entry that is not committed.
+                if (state.term <= term and not durable.holds(index, entry_term)) or (state.term < term and index > view.commit_now):
                     self.broken(f"node {node} says that it has entry {index} of term {entry_term} before its disk has it")
             case SnapshotResponse(term, True, offset) if offset == HAVE_ALL:
                 index = view.installs.get((outbound.to, outbound.exchange), 0)
@@ -361,7 +366,7 @@ class Invariants:
             self.broken(f"node {node.id} has applied up to {applied}, but committed only up to {view.commit}")
         if applied < view.applied:
             self.broken(f"node {node.id} applied {view.applied}, and then {applied}")
-        if durable.term_of(applied) == MISSING:
+        if durable.term_of(applied) == MISSING and not node.raft.log.is_write_late:
             self.broken(f"node {node.id} has applied entry {applied}, which its disk does not have")
         if not view.adopted:
             outcomes = self._outcomes
@@ -373,6 +378,8 @@ class Invariants:
                     self.broken(f"state machine safety: node {node.id} applies proposal {number} at {index}, others do not")
             if view.numbers:
                 self.broken(f"node {node.id} applies out of turn: {sorted(view.numbers)} when it is at {applied}")
+        # Entries may follow a snapshot in the same event. The digest covers them.
+        view.numbers.clear()
         view.adopted = False
         view.applied = applied
         digest = node.digest

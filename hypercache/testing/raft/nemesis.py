@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from hypercache.testing.raft.node import SimulatedNode
 
 _STRIKE_POINTS: Final = 60
+_HANG_SECONDS: Final = 6.0
 _BURST_SECONDS: Final = (0.002, 0.005, 0.01, 0.03)
 FAULT_KINDS: Final = ("crash", "strike", "cut", "isolate", "pause", "jump", "slow", "full", "fail", "storm", "members", "transfer")
 
@@ -32,7 +33,7 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True):
     isolate: float = 2.0  # one node is isolated, preferably the leader
     pause: float = 1.0
     jump: float = 0.5  # a clock jumps or changes its rate (`jumps`)
-    slow: float = 1.0  # a disk is slow
+    slow: float = 1.0  # a disk is slow, or hangs for up to `_HANG_SECONDS`
     full: float = 0.5  # a disk is full
     fail: float = 0.3  # the next sync fails, so that the node dies and restarts
     storm: float = 1.0  # the network drops and duplicates many messages
@@ -158,7 +159,10 @@ class Nemesis:
     def _slow(self) -> None:
         node = self._some_node()
         if node is not None:
-            node.slowness = self._random.choice((10.0, 50.0, 200.0))
+            node.slowness = self._random.choice((10.0, 50.0, 200.0, 1.0))
+            if node.slowness == 1.0:
+                self._group.note(f"node {node.id}'s disk hangs")
+                node.hung_until = self._group.clock.seconds() + self._random.random() * _HANG_SECONDS
 
             def fast() -> None:
                 node.slowness = 1.0

@@ -65,6 +65,7 @@ class SimulatedNode:
         self.boot = 0  # number of starts
         self.alive = False  # whether it is up, even if paused
         self.slowness = 1.0  # multiplier of its disk latency
+        self.hung_until = 0.0  # no write that begins before this time ends before it
         self.offset = 0.0
         self.rate = 1.0
         self._make_machine = machine
@@ -203,7 +204,8 @@ class SimulatedNode:
 
     def _disk_seconds(self) -> float:
         settings = self.settings
-        return (settings.disk_seconds + self._random.random() * settings.disk_jitter) * self.slowness
+        seconds = (settings.disk_seconds + self._random.random() * settings.disk_jitter) * self.slowness
+        return max(seconds, self.hung_until - self._clock.seconds())
 
     def _callback_delay(self) -> float:
         return self._random.random() * 0.001

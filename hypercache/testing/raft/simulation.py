@@ -181,6 +181,13 @@ def snapshots(seed: int) -> Scenario:
     return Scenario(voters=(1, 2, 3), settings=_settings(options, 600, keep=0), faults=faults)
 
 
+def disks(seed: int) -> Scenario:
+    """Disks are often full, slow or hung, while leaders change and the log is compacted."""
+    options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=100_000, inflight_max_count=(2, 128)[seed % 2])
+    faults = only(every=0.5, slow=3.0, full=1.0, transfer=4.0, isolate=1.5, crash=0.5)
+    return Scenario(voters=(1, 2, 3, 4, 5), settings=_settings(options, 600, keep=3), faults=faults)
+
+
 def _settings(options: Options, snapshot_after: int, keep: int = 5, segment_bytes: int = 8192) -> NodeSettings:
     limits = ConsensusLimits(tick=_TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=_TIMEOUT_SECONDS)
     return NodeSettings(options=options, limits=limits, segment_bytes=segment_bytes)

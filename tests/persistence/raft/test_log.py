@@ -16,6 +16,7 @@ from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.raft.log import open_raft_storage
 from hypercache.persistence.segments import segment_numbers
 from hypercache.raft import HardState, Raft, SnapshotMeta
+from hypercache.raft.ready import PROBE
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.raft_disk import CLUSTER, MEMBERS, NODE, Kept, copied, entry, kept_in, ready, reopen
 
@@ -68,13 +69,15 @@ def test_vote_without_entries_is_recovered(disk: SimulatedDisk) -> None:
     assert kept_in(recovered) == Kept(4, 9)
 
 
-def test_commit_only_or_empty_write_does_not_sync(disk: SimulatedDisk) -> None:
+def test_commit_only_or_empty_write_does_not_sync_but_a_probe_does(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk)
     storage.write([ready(1, entry(1, "a"), state=(1, 7, 0))])
     syncs = disk.syncs
     storage.write([ready(state=(1, 7, 1))])
     storage.write([])
     assert disk.syncs == syncs
+    storage.write([PROBE])
+    assert disk.syncs == syncs + 1
 
 
 def test_the_commit_index_is_kept_as_a_hint_with_the_next_entries(disk: SimulatedDisk) -> None:
