@@ -81,7 +81,7 @@ def test_a_node_that_gains_its_first_slots_names_the_failed_node_for_which_it_wa
     cluster.wait(lambda: cluster.state.plan, step=0.001)
     cluster.kill(2)
     cluster.run(5.0)
-    assert cluster.node(4).sharding.not_ready_reason(has_leader=True).endswith("; the rebalancing waits for node n2 (2)")
+    assert "; the rebalancing waits for node n2 (2) to return" in cluster.node(4).sharding.not_ready_reason(has_leader=True)
     cluster.start(2)
     cluster.wait(lambda: probes(cluster, 4) == (True, True), step=0.1)
 

@@ -12,9 +12,9 @@ from hypercache.serving.reasons import ELECTION_OVERDUE
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.state import ControlState, RingMember
     from hypercache.persistence.identity import Identity
     from hypercache.replication.ring_view import RingView
     from hypercache.serving import Serving
@@ -84,9 +84,19 @@ class Probes:
         elif not own.wants_slots:
             return ""
         elif state.plan is None:
-            return "it has not been given slots yet"
+            return "it has not been given slots yet" + _awaited(state, state.ring)
         behind, copied = self._progress()
         reason = f"it is catching up: {behind} slots behind, {copied} records copied"
-        target = () if state.in_ring(own.node_id) else target_of(state) or ()
-        down = [each.node_id for each in target if each.node_id in state.members and not state.members[each.node_id].is_alive]
-        return f"{reason}; the rebalancing waits for node {state.format_nodes(*down)}" if down else reason
+        return reason if state.in_ring(own.node_id) else reason + _awaited(state, target_of(state) or ())
+
+
+def _awaited(state: ControlState, ring: Iterable[RingMember]) -> str:
+    """Return the end of a reason, if a rebalancing waits for members of a ring that are down."""
+    members = (state.members[each.node_id] for each in ring if each.node_id in state.members)
+    down = [each.node_id for each in members if each.may_own_slots and not each.is_alive]
+    if not down:
+        return ""
+    return (
+        f"; the rebalancing waits for node {state.format_nodes(*down)} to return, for up to raft.out_after. "
+        f"If that node is gone for good, run: hypercache node remove {down[0]}"
+    )
