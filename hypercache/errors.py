@@ -228,6 +228,7 @@ class LogDamagedError(StorageError):
         super().__init__(f"{path} is damaged at byte {offset}: {reason}")
         self.path = path
         self.offset = offset
+        self.reason = reason
 
 
 class BackendError(HyperCacheError):

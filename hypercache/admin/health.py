@@ -11,7 +11,17 @@ from hypercache.admin.external_replicas import external_replicas_of
 from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
 from hypercache.limits import HEALTH_LAG_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
-from hypercache.serving.reasons import CLOCK_AHEAD, CUT_OFF, DUPLICATE, DUPLICATE_MEMBER, ELECTION_OVERDUE, FORKED
+from hypercache.serving.reasons import (
+    CLOCK_AHEAD,
+    CUT_OFF,
+    DUPLICATE,
+    DUPLICATE_MEMBER,
+    ELECTION_OVERDUE,
+    FORKED,
+    LAST_SICK_DISK,
+    LOG_BLOCKED,
+    SICK_DISK,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -29,8 +39,12 @@ _NO_MAJORITY_ADVICE: Final = (
     "survivor. But if hypercache recover has been run on another node, empty this node's data directory and join that node"
 )
 _VOTERS_ADVICE: Final = "check the network between the voters, and their logs"
+_LINK_ADVICE: Final = "repair the network between the two, or restart them with cluster.relay = true"
 _DUPLICATE_ADVICE: Final = "stop this process; to add it as another node, empty its data directory first"
+_DISK_ADVICE: Final = "free space on that disk, or repair it; the node then recovers by itself"
 _FAULT_ADVICE: Final = {
+    SICK_DISK.name: f"{_DISK_ADVICE}. To replace the node, stop it and run hypercache node remove",
+    LAST_SICK_DISK.name: _DISK_ADVICE,
     FORKED.name: "stop it, empty its data directory, and start it with --join",
     DUPLICATE.name: _DUPLICATE_ADVICE,
     DUPLICATE_MEMBER.name: _DUPLICATE_ADVICE,
@@ -50,6 +64,7 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
     reasons = [*_cluster_reasons(cluster), *loss_reasons(members)]
     reasons += reasons_of_members(members, lambda member: [*_member_reasons(member), *_serving_reasons(member)])
+    reasons += _wait_reasons(members)
     reasons += _unsynced_reasons(cluster, members)
     reasons += _external_replica_reasons(members)
     reasons += remote_reasons(remotes_of(cluster))
@@ -88,6 +103,8 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
         )
     elif not cluster["leader"] and cluster["node"]["role"] not in ("proxy", "storage"):
         yield CRITICAL, "the cluster has no leader", _VOTERS_ADVICE
+    for text in sorted({each["text"] for member in cluster["members"] for each in _reasons_of(member, LOG_BLOCKED.name)}):
+        yield CRITICAL, text, "free space on that disk or repair it, or start the voters that are down"
     unserved = min((report["slots"]["unserved"] for report in reports if "slots" in report), default=0)
     if unserved:
         yield CRITICAL, f"{unserved:,} slots have no primary", "start the nodes that are down"
@@ -147,10 +164,11 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         return
     if report["not_ready"] and all(each["text"] != report["not_ready"] for each in _reasons_of(member)):
         yield WARNING, f"{name} is not ready: {report['not_ready']}", "see its log" if state == "up" else "wait for it to finish"
-    if report.get("raft", {}).get("disk_full"):
-        yield WARNING, f"the disk of {name} is full", "free or add space in node.data_dir"
-    if error := report.get("persistence", {}).get("error"):
-        yield WARNING, f"{name} cannot persist its data: {error}", "check its disk"
+    if not _reasons_of(member, SICK_DISK.name, LAST_SICK_DISK.name):
+        if report.get("raft", {}).get("disk_full"):
+            yield WARNING, f"the disk of {name} is full", "free or add space in node.data_dir"
+        if error := report.get("persistence", {}).get("error"):
+            yield WARNING, f"{name} cannot persist its data: {error}", "check its disk"
     memory = report["memory"]
     if memory["policy"] in ("none", "noeviction") and 0 < HEALTH_MEMORY_SHARE * memory["maxmemory"] <= memory["used"]:
         yield (
@@ -177,6 +195,26 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         if remaining < HEALTH_EXPIRY_SECONDS:
             when = f"expires within {remaining // _DAY_SECONDS + 1:.0f} d" if remaining > 0 else "has expired"
             yield WARNING, f"{credential} of {name} {when}", "renew it (docs/guide/security.md) before connections are refused"
+
+
+def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Yield the failovers that wait for a replica, and the dead links that no node relays."""
+    names = {member["id"]: member_name(member) for member in members}
+    unlinked = {member["id"]: serving_of(member).get("unlinked", ()) for member in members}
+    for member in members:
+        name = member_name(member)
+        for failover in serving_of(member).get("failovers", ()):
+            for peer in failover["waits_for"]:
+                failed, awaited = (names.get(each, each) for each in (failover["failed"], peer))
+                remedy = _LINK_ADVICE if peer in unlinked[member["id"]] else f"see the log of {awaited}"
+                yield (
+                    CRITICAL,
+                    f"the failover of {failed} at {name} waits for {awaited}, which may have writes that {name} lacks",
+                    f"{remedy}; or stop {awaited}, and the failover continues without those writes",
+                )
+        for peer in unlinked[member["id"]]:
+            if member["id"] < peer and member["id"] in unlinked.get(peer, ()):
+                yield WARNING, f"the link between {name} and {names[peer]} is dead, and no node relays it", _LINK_ADVICE
 
 
 def _unsynced_reasons(cluster: dict[str, Any], members: list[dict[str, Any]]) -> Iterator[Reason]:
@@ -269,7 +307,8 @@ def _serving_reasons(member: dict[str, Any]) -> Iterator[Reason]:
     """Yield why a node holds or refuses requests, with the texts of its error replies and probes."""
     by_text: dict[str, list[dict[str, Any]]] = {}
     for each in _reasons_of(member):
-        by_text.setdefault(each["text"], []).append(each)
+        if each["name"] != LOG_BLOCKED.name:
+            by_text.setdefault(each["text"], []).append(each)
     for text, reasons in by_text.items():
         fails_probe = text == member["report"]["not_ready"]
         line = f"{member_name(member)}{' is not ready' if fails_probe else ''}: {text}"
@@ -281,9 +320,8 @@ def _serving_reasons(member: dict[str, Any]) -> Iterator[Reason]:
             yield WARNING if fails_probe else NOTICE, line, "this normally ends within seconds; check again"
 
 
-def _reasons_of(member: dict[str, Any]) -> list[dict[str, Any]]:
-    reasons: list[dict[str, Any]] = serving_of(member).get("reasons", [])
-    return reasons
+def _reasons_of(member: dict[str, Any], *names: str) -> list[dict[str, Any]]:
+    return [each for each in serving_of(member).get("reasons", []) if not names or each["name"] in names]
 
 
 def serving_of(member: dict[str, Any]) -> dict[str, Any]:

@@ -37,8 +37,7 @@ class Manifest:
     def __init__(self, disk: Disk, name: str, advice: str | None = None, *, current: bool = True) -> None:
         self._disk = disk
         self._name = name
-        # Advice for the operator on a missing file.
-        self._advice = advice or f"restore it from a copy, or remove {self.path} to continue with the remaining files"
+        self.advice = advice  # what the operator of a cluster member does about a damaged file; None on a single node
         self._lock = threading.Lock()
         self._files = _Files()
         if not current:
@@ -48,8 +47,8 @@ class Manifest:
         try:
             self._files = msgspec.json.decode(disk.read(name, 0, _READ_BYTES), type=_Files)
         except msgspec.DecodeError as error:
-            reason = f"it lists the required files ({error}); restore it, or remove it to continue with the existing files"
-            raise LogDamagedError(self.path, 0, reason) from None
+            remedy = advice or "restore it, or remove it to continue with the existing files"
+            raise LogDamagedError(self.path, 0, f"it lists the required files ({error}); {remedy}") from None
 
     @property
     def path(self) -> str:
@@ -79,7 +78,8 @@ class Manifest:
                 size = disk.size(name) if name in names else 0
                 if size < min_bytes:
                     what = f"it had {min_bytes} bytes and has {size}" if name in names else "the file is missing"
-                    raise LogDamagedError(f"{disk.path}/{name}", size, f"{what}; {self._advice}")
+                    advice = self.advice or f"restore it from a copy, or remove {self.path} to continue with the remaining files"
+                    raise LogDamagedError(f"{disk.path}/{name}", size, f"{what}; {advice}")
 
     def keep(self, *, snapshot: Mapping[str, int] | None = None, log: Mapping[str, int] | None = None) -> bool:
         """Durably replace the listed files. They must already have these sizes on disk, and may shrink only after an update.

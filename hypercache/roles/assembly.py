@@ -53,6 +53,8 @@ if TYPE_CHECKING:
     from twisted.application.service import Service
     from twisted.internet.defer import Deferred
 
+    from hypercache.cluster.control._disk_monitor import DiskMonitor
+
 
 @dataclass
 class DataParts:
@@ -120,9 +122,11 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     maintenance.tick.subscribe(
         cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain, data.sharding.losses.maintain
     )
+    disks = data.sharding.watch_disks(control, cluster.port, cluster.routing.fence.confirm)
+    maintenance.tick.subscribe(disks.tick)
     has_log_requests = cluster.consensus.gateway.is_busy
     drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
-    services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance), drain)
+    services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance, disks), drain)
     return NodeParts(data, cluster, server, maintenance, drain, services, remote.port)
 
 
@@ -134,6 +138,7 @@ def _services(
     gateway: Gateway,
     remote: RemoteWiring,
     maintenance: Maintenance,
+    disks: DiskMonitor,
 ) -> Iterator[Service]:
     """Yield the services in the order in which they start. They stop in reverse order, after `Drain`."""
     ports, port, consensus = env.ports, cluster.port, cluster.consensus
@@ -150,6 +155,7 @@ def _services(
     # Clients get LOADING while the stores are read. `Drain` closes these ports.
     yield Step("client ports", open_client_ports)
     yield Step("stores", data.persistence.start, data.persistence.stop)
+    yield Step("disk monitor", lambda: disks.watch_data((server.tier or data.persistence).watched_disk()))
     yield Step("histories", partial(data.sharding.replication.copies.load, data.persistence, has_queue=server.tier is not None))
     if server.loading is not None:
         # The stores must not change after their files are closed.

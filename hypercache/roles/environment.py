@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tracing import Tracer
+    from hypercache.persistence._disk_watch import WatchedDisk
     from hypercache.persistence.identity import Identity
     from hypercache.persistence.overrides import OverridesFile
     from hypercache.plugin_loader import Plugins
@@ -75,6 +76,9 @@ class StorePersistence(Persistence, LocalLog, CopyFiles, Protocol):
     @property
     def discards_at_stop(self) -> bool:
         """Whether the node stops by SHUTDOWN NOSAVE."""
+
+    def watched_disk(self) -> WatchedDisk | None:
+        """Return the disk of the log; None without a log."""
 
     def begin_loading(self) -> None:
         """Refuse data commands until `start` has loaded the stores."""

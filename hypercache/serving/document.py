@@ -22,7 +22,8 @@ def reason_table() -> str:
 
 
 def _row(reason: Reason) -> str:
-    cells = reason.name, _words(reason.set_by), _words(reason.cleared_by) or "a restart", "<br>".join(map(_rule, reason.rules))
+    effect = "<br>".join(map(_rule, reason.rules)) or "shown by `status`"
+    cells = reason.name, _words(reason.set_by), _words(reason.cleared_by) or "a restart", effect
     return f"| {' | '.join(cells)} |"
 
 

@@ -31,6 +31,11 @@ class Event(Enum):
     CLOCK_AGREES = "clock agrees"
     DUPLICATE_FOUND = "duplicate found"  # another process runs with its node id
     DUPLICATE_MEMBER_FOUND = "duplicate member found"  # the same, in a cluster with other members
+    DISK_FAILED = "disk failed"  # a disk that it needs is sick, and another node has none that is. The detail names the disk
+    ALL_DISKS_FAILED = "all disks failed"  # the same, but no other node is known to have working disks
+    DISKS_WORK = "disks work"
+    LOG_BLOCKED = "log blocked"  # it reaches a majority only with voters that cannot write. The detail names them
+    LOG_WRITABLE = "log writable"
     FORK_FOUND = "fork found"
     STOPPING = "stopping"  # it has begun to close its clients, because it shuts down or leaves the cluster
     # These two set no reason. They concern only the commands that were in progress.
@@ -140,6 +145,27 @@ STOPPING: Final = Reason(
     cleared_by=(),
     rules=(Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY),
 )
+SICK_DISK: Final = Reason(
+    "sick disk",
+    "{}",
+    set_by=(Event.DISK_FAILED,),
+    cleared_by=(Event.ALL_DISKS_FAILED, Event.DISKS_WORK),
+    rules=(Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY),
+)
+LAST_SICK_DISK: Final = Reason(
+    "only sick disks",
+    "{}; it stays ready, because no other node has working disks",
+    set_by=(Event.ALL_DISKS_FAILED,),
+    cleared_by=(Event.DISK_FAILED, Event.DISKS_WORK),
+    rules=(),
+)
+LOG_BLOCKED: Final = Reason(
+    "log blocked",
+    "raft stores, failovers and other changes of the cluster wait for the disk of node {}",
+    set_by=(Event.LOG_BLOCKED,),
+    cleared_by=(Event.LOG_WRITABLE,),
+    rules=(Rule(_REFUSE, _WRITES, (StoreKind.RAFT,)),),
+)
 CUT_OFF: Final = Reason(
     "cut off",
     _MINORITY_TEXT,
@@ -199,6 +225,9 @@ REASONS: Final = (
     DUPLICATE_MEMBER,
     CLOCK_AHEAD,
     STOPPING,
+    SICK_DISK,
+    LAST_SICK_DISK,
+    LOG_BLOCKED,
     CUT_OFF,
     NO_MAJORITY,
     NO_LEADER,

@@ -9,6 +9,7 @@ from hypercache.admin.diagnosis import diagnose
 from hypercache.admin.health import assess
 from hypercache.admin.serving_report import serving_report
 from hypercache.serving import REASONS, Event, Request, Serving, StoreKind
+from hypercache.serving.reasons import LOG_BLOCKED
 from tests.admin.test_cluster_report import HEALTHY
 from tests.admin.test_diagnosis import member
 from tests.harness.simulated import SimulatedCluster
@@ -31,11 +32,16 @@ def health_after(*events, seconds=0.01, state="up"):
 
 
 @pytest.mark.parametrize("state", ["up", "down"])
-@pytest.mark.parametrize("reason", REASONS, ids=lambda reason: reason.name)
+@pytest.mark.parametrize("reason", [each for each in REASONS if each is not LOG_BLOCKED], ids=lambda reason: reason.name)
 def test_each_lasting_reason_is_a_warning_that_is_shown_once(reason, state):
     verdict, lines, texts = health_after(reason.set_by[0], seconds=HEALTH_REASON_SECONDS, state=state)
     assert verdict == "degraded"
     assert sorted(line.partition(": ")[2] for line in lines if line != "n1 is down") == sorted(texts)
+
+
+def test_a_blocked_log_concerns_the_whole_cluster():
+    verdict, lines, texts = health_after(Event.LOG_BLOCKED)
+    assert (verdict, lines) == ("unavailable", list(texts))
 
 
 @pytest.mark.parametrize("event", [Event.VIEW_DOUBTED, Event.LEADER_LOST, Event.MAJORITY_SILENT])

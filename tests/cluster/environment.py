@@ -12,7 +12,6 @@ from twisted.internet.address import IPv4Address
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.net.addresses import parse_address
 from hypercache.net.tracing import Tracer
-from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader.stopwatch import Stopwatch
@@ -20,7 +19,7 @@ from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.store import built_in_policies
 from hypercache.testing.cluster.environment import SimulatedPorts
-from tests.raft_driver.drivers import HeldJournal
+from tests.cluster.disks import FaultyDisk
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,6 +93,7 @@ class NetworkEnvironment:
         self.tracer = Tracer(settings.tracing, rng=self.rng, wall=self.wall, node_id=self.identity.node_id)
         self.ports = SimulatedPorts(settings, self.reactor, node.address)
         self.overrides_file = OverridesFile(self._directory)
+        self.raft_disk, self.stores_disk = FaultyDisk(self.reactor), FaultyDisk(self.reactor)
 
     def cluster_port(self, keyspace: Keyspace, **parts: Any) -> AnnouncingPort:
         return AnnouncingPort(
@@ -125,18 +125,19 @@ class NetworkEnvironment:
             replicated=replicated,
             wall=self.wall,
             timer=self.timer,
-            make_journals=_journals,
+            make_disk=self.stores_disk.open,
+            make_journals=self.stores_disk.journals,
         )
 
     def control_plane(self, machine: ClusterMachine, data: DataPlane, drain_clients: Callable[[], Deferred[None]]) -> ControlPlane:
         return ControlPlane(
             self.settings,
             self.identity,
-            DirectoryDisk(self._directory / "raft"),
+            self.raft_disk.open(self._directory / "raft"),
             machine,
             clock=self.reactor,
             rng=self.rng,
-            journals=_journals(self.reactor),
+            journals=self.raft_disk.journals(),
             failed=self._node.failures.append,
             data=data,
             drain_clients=drain_clients,
@@ -148,7 +149,3 @@ class NetworkEnvironment:
 
     def command_failed(self, command: str, error: Exception) -> None:
         self._node.failures.append(error)
-
-
-def _journals(reactor: NodeReactor) -> tuple[Any, Any]:
-    return HeldJournal(reactor), HeldJournal(reactor)

@@ -188,7 +188,7 @@ def test_lost_identity_error_explains_how_to_restore_it_from_existing_data(tmp_p
     path = tmp_path / FILE_NAME
     if content is not None:
         path.write_bytes(content)
-    with pytest.raises(ConfigurationError, match=rf"{path} is .*; restore it, or have it hold (\{{.*\}})") as refused:
+    with pytest.raises(ConfigurationError, match=rf"{path} is .*; have it hold (\{{.*\}})") as refused:
         open_identity(tmp_path)
     path.write_text(str(refused.value).partition("have it hold ")[2])
     again = open_identity(tmp_path)

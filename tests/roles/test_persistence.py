@@ -126,8 +126,8 @@ def test_missing_raft_files_are_refused_by_name(tmp_path: Path, gone: str, clust
         with pytest.raises(ConfigurationError, match="its log is gone; give --join"):
             OpenedNode(tmp_path)
         return
-    advice = "let it rejoin" if clustered else f"remove {tmp_path}/raft.json"
-    with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; restore .*{advice}"):
+    advice = "move raft and raft.json out .* --join" if clustered else f"restore .*remove {tmp_path}/raft.json"
+    with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; {advice}"):
         OpenedNode(tmp_path)
 
 

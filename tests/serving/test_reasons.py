@@ -14,6 +14,9 @@ from hypercache.serving.document import reason_table
 PAGE = Path(__file__).parents[2] / "docs" / "internals" / "consistency.md"
 # Each cause, with an event that can follow its end. The test must not take this from the table.
 ENDS = {
+    Event.DISK_FAILED: (Event.DISKS_WORK,),
+    Event.ALL_DISKS_FAILED: (Event.DISKS_WORK,),
+    Event.LOG_BLOCKED: (Event.LOG_WRITABLE,),
     Event.STALLED: (Event.VIEW_CONFIRMED, Event.REJOINED),
     Event.VIEW_DOUBTED: (Event.VIEW_REGAINED,),
     Event.CONFIRMATION_FAILED: (Event.LEADER_FOUND,),

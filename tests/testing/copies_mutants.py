@@ -1,4 +1,4 @@
-"""Faults of earlier releases, planted again. The general check must find each."""
+"""Planted faults, most of them from earlier releases. The general check must find each."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 from hypercache.changes.stamps import origin_of
+from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._copies import gate
 from hypercache.replication._copies.rule import Copy
@@ -41,6 +42,11 @@ def only_keys_with_braces_share_a_transaction() -> list[Any]:
 @mutant
 def the_expiry_of_a_stale_write_is_merged() -> list[Any]:
     return _only_the_senders_stamps_are_judged()
+
+
+@mutant
+def a_sick_node_serves_although_it_misses_its_step_down() -> list[Any]:
+    return [patch.object(DiskMonitor, "_check_view", lambda self: None)]
 
 
 @mutant

@@ -5,7 +5,7 @@ The control plane is inactive until the node founds a cluster, recovers one from
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 from twisted.internet import defer
@@ -34,11 +34,13 @@ from hypercache.cluster_state.plans import reported_view
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import Sharding, format_node
-from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
+from hypercache.errors import ConfigurationError, HyperCacheError, LogDamagedError, NotLeaderError, StorageError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, STEP_DOWN_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.persistence._disk_watch import WatchedDisk
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
+from hypercache.persistence.raft.records import for_single_node
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
@@ -69,6 +71,10 @@ if TYPE_CHECKING:
     from hypercache.serving import Verdict
 
 _log = Logger()
+_OLDER_FILES: Final = (
+    "its data directory is older than boot {boot} of this node, which the cluster has recorded; it was probably restored from a "
+    "copy. The directory is now marked as outdated. Start the node again, and it catches up from the other members"
+)
 
 
 class ControlPlane:
@@ -133,6 +139,8 @@ class ControlPlane:
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
+        # The end of the log with which this member has restarted; None for a node that joins or founds its cluster in this run.
+        self._recovered_index: int | None = None
         self._replacing: Any = None  # the timer of `_remove_former_selves`
         check_bootstrap(settings.cluster)
         if not founding_wait(settings, identity):
@@ -156,7 +164,8 @@ class ControlPlane:
         if not identity.clustered:
             self._found(storage)
         elif not storage.is_empty:
-            return
+            assert self._recovered is not None, "it is opened"
+            self._recovered_index = self._recovered.snapshot.index + len(self._recovered.entries)
         elif join:
             # The node lost entries that it may have acknowledged (rule 14), so it must be admitted again.
             _log.warn("{path} is empty: this node has lost its Raft log and rejoins its cluster", path=self._disk.path)
@@ -186,9 +195,12 @@ class ControlPlane:
     def _open(self) -> RaftStorage:
         if self._storage is None:
             identity, segment = self._identity, self._settings.raft.segment
-            self._storage, self._recovered = open_raft_storage(
-                self._disk, identity.cluster_id, identity.node_id, segment_bytes=segment, manifest=self._manifest
-            )
+            try:
+                self._storage, self._recovered = open_raft_storage(
+                    self._disk, identity.cluster_id, identity.node_id, segment_bytes=segment, manifest=self._manifest
+                )
+            except LogDamagedError as error:
+                raise error if identity.clustered else for_single_node(error) from None
         return self._storage
 
     # Lifecycle
@@ -280,7 +292,7 @@ class ControlPlane:
             suspects_changed=self._suspects_changed,
         )
         consensus.changed.subscribe(self._changed)
-        consensus.applying.batch_applied.subscribe(self.batch_applied)
+        consensus.applying.batch_applied.subscribe(self.batch_applied, self._refuse_reused_boot)
         membership.authority = self.admission
         consensus.start()
         if self.is_only_member:
@@ -338,6 +350,10 @@ class ControlPlane:
     def log_error(self) -> str:
         """A non-fatal error of the log storage; empty if there is none."""
         return "" if self._storage is None else self._storage.denied
+
+    def watched_disk(self) -> WatchedDisk | None:
+        """Return the disk of the log; None until the node belongs to a cluster."""
+        return None if self.consensus is None else WatchedDisk(self._disk.path, self.consensus.disk_watch)
 
     @property
     def leads(self) -> bool:
@@ -422,14 +438,14 @@ class ControlPlane:
         return any(each.may_be_primary for each in self.state.members.values() if each.node_id != self._identity.node_id)
 
     def resign(self) -> Deferred[None]:
-        """If this node leads, transfer leadership to the most up-to-date voter. Fires when done or on timeout."""
+        """If this node leads, transfer leadership to the most up-to-date healthy voter. Fires when done or on timeout."""
         done: Deferred[None] = Deferred()
         consensus = self.consensus
         successor = 0
         if consensus is not None and consensus.leads:
             linked = {node for node in self.state.voters if self._link_to(node) is not None}
-            progress = consensus.raft.progress
-            successor = max((node for node in linked if node in progress), key=lambda node: progress[node].match, default=0)
+            progress, sick = consensus.raft.progress, self.data.sick_members()
+            successor = max(linked & progress.keys(), key=lambda node: (node not in sick, progress[node].match, -node), default=0)
         if not successor or consensus is None:
             done.callback(None)
             return done
@@ -474,6 +490,7 @@ class ControlPlane:
             # This node was downgraded between its announcement and the commit. It could not apply the entries that follow.
             self._failed(StorageError(refusal))
             return
+        self._refuse_reused_boot()
         self._state_pusher.changed()
         if self.consensus is not None:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
@@ -497,6 +514,17 @@ class ControlPlane:
         self._departure.check()
         if self._settings.node.replace_former_self and self._replacing is None:
             self._replacing = self._clock.callLater(0, self._remove_former_selves)
+
+    def _refuse_reused_boot(self) -> None:
+        """Exit if an earlier process had this boot number. The cluster would trust this one to have that process's data."""
+        identity, own = self._identity, self.state.members.get(self._identity.node_id)
+        # The earlier part of the log may describe a former member with this id.
+        if own is None or self._reconciler is None or self._recovered_index is None or self.applied < self._recovered_index:
+            return
+        if own.boot > identity.boot or (self.is_marked_in_sync and not self._reconciler.has_claimed_sync):
+            self._recovered_index = None
+            identity.skip_boots(own.boot)
+            self._failed(StorageError(_OLDER_FILES.format(boot=own.boot)))
 
     def _remove_former_selves(self) -> None:
         """Request the removal of this node's former selves, and repeat that while any remain: a proposal may be lost."""

@@ -28,6 +28,18 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
+    def sick_members(self) -> Collection[int]:
+        """Return the members that have a sick disk."""
+        return ()
+
+    def sick_step_down(self) -> MemberLevel | None:
+        """Return the command with which the leader takes the slots from one of them, if others can take the slots."""
+        return None
+
+    def is_log_blocked(self) -> bool:
+        """Return whether too many voters cannot write for an entry to be committed."""
+        return False
+
     def has_minority_writes(self) -> bool:
         """Return whether the node has writes from a partition that the members would merge, and may have to discard."""
         return False

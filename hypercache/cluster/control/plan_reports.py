@@ -41,6 +41,7 @@ class PlanReports:
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
         self.stats = stats
+        self.has_reported = False  # whether this node has had progress to report on any plan
         self._has_former_slots = has_former_slots
         self._node_id = node_id
         self._state = state
@@ -106,4 +107,5 @@ class PlanReports:
         if all(each.node_id != self._node_id for each in reporters):
             return None
         stats = self.stats(state.plan.index)
+        self.has_reported = True
         return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, reported_view(state))

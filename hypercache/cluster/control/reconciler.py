@@ -160,6 +160,7 @@ class Reconciler:
         self._draining_since: dict[int, float] = {}
         self._busy = False
         self._proposed: Command | None = None  # the latest proposal
+        self._has_proposed_sync = False
         self._last_warning = ""
         self._scheduled: Any = None
         self._extra_check: Any = None
@@ -205,6 +206,11 @@ class Reconciler:
     def is_reporting_in_sync(self) -> bool:
         """Whether this node may have been marked as in sync without knowing it yet."""
         return self._busy and isinstance(self._proposed, MemberLevel) and self._proposed.level
+
+    @property
+    def has_claimed_sync(self) -> bool:
+        """Whether this process has done anything for which the cluster state could mark it as in sync."""
+        return self._has_proposed_sync or self.plans.has_reported
 
     def suspected(self, sender: int, message: Suspicion) -> None:
         """Record a member's suspects. The report counts while this node leads and the sender keeps repeating it."""
@@ -408,7 +414,7 @@ class Reconciler:
         self._reports = {sender: report for sender, report in self._reports.items() if sender in state.members}
         if self._busy:
             return
-        update = self._member_update(state) or self._own_update(state)
+        update = self._member_update(state) or self._data.sick_step_down() or self._own_update(state)
         if update is not None:
             self._propose(update)
             return
@@ -424,7 +430,7 @@ class Reconciler:
         if not state.cluster_id:
             return own
         members = state.members
-        outdated = [each for each in (own.founder, *self._linked_members()) if _is_outdated(members.get(each.node_id), each)]
+        outdated = [each for each in (own.founder, *self._linked_members()) if _is_outdated(state, each)]
         # Except for a member that loses features: it holds the feature level, and an older leader has recorded all its bits.
         return max(outdated, key=lambda each: loses_features(members[each.node_id].capabilities, each.capabilities), default=None)
 
@@ -442,8 +448,12 @@ class Reconciler:
             _log.info("changing the Raft group: voters {voters}; learners {learners}", voters=voters, learners=learners)
 
     def _propose(self, command: Command) -> None:
+        if self._data.is_log_blocked():
+            # The leader grants no lease while its log has a command that is not committed, so quorum stores would serve no reads.
+            return
         self._busy = True
         self._proposed = command
+        self._has_proposed_sync |= isinstance(command, FoundCluster) or (isinstance(command, MemberLevel) and command.level)
         propose = partial(self._group.propose, proposal(command))
         result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
         result.addCallback(self._on_result, command)
@@ -476,8 +486,12 @@ class Reconciler:
             _log.warn("{warning}", warning=warning)
 
 
-def _is_outdated(known: Member | None, reported: AddMember) -> bool:
+def _is_outdated(state: ControlState, reported: AddMember) -> bool:
     """Return True if a member's own description differs from its record. Non-members and older boots are ignored."""
+    known = state.members.get(reported.node_id)
+    if known is not None and known.state is MemberState.REJOINING:
+        # A node with older files sends no further join request once another member has dialled it.
+        return not state.in_group(known.node_id)
     if known is None or reported.boot < known.boot:
         return False
     fields = (reported.address, reported.client_address, reported.name, reported.capabilities, reported.boot)

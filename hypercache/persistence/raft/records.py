@@ -21,7 +21,16 @@ Record = LogSegment | LogState | LogBatch | AppendEntries
 
 RECORD_TYPES: Final[dict[int, type[Record]]] = {cls.TYPE: cls for cls in (LogSegment, LogState, LogBatch, AppendEntries)}
 BATCH_END_BYTES: Final = len(LogBatch(0).encode_frame())
-ADVICE: Final = "restore the directory from a copy, or remove this node from the cluster and let it rejoin with an empty one"
+ADVICE: Final = (
+    "move raft and raft.json out of the data directory, and start the node with --join HOST:PORT of another member, so that it "
+    "rejoins. If the other members have no majority, run hypercache recover on one of them first"
+)
+"""For a member of a cluster. With an older log, it would forget its votes and acknowledgements."""
+
+_SINGLE_ADVICE: Final = (
+    "restore the data directory from a backup, or move raft and raft.json out of it, which loses the raft stores, the users and "
+    "the definitions of all stores"
+)
 _READ_BYTES: Final = 1 * MIB
 
 
@@ -38,6 +47,11 @@ class BadRecord(Exception):  # noqa: N818 - the reader decides whether this is a
 def damaged(disk: Disk, name: str, offset: int, reason: str) -> LogDamagedError:
     """Return the error for a corrupt file."""
     return LogDamagedError(f"{disk.path}/{name}", offset, f"{reason}; {ADVICE}")
+
+
+def for_single_node(error: LogDamagedError) -> LogDamagedError:
+    """Return an error with the advice for a node that never had another member."""
+    return LogDamagedError(error.path, error.offset, error.reason.replace(ADVICE, _SINGLE_ADVICE))
 
 
 def entry_frames(term: int, prev_index: int, prev_term: int, commit: int, entries: Sequence[LogEntry]) -> list[bytes]:

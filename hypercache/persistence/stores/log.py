@@ -20,6 +20,7 @@ from hypercache.changes.outbox import COPIED, Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
 from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
+from hypercache.persistence._disk_watch import FULL, DiskWatch
 from hypercache.persistence.stores._limits import (
     PERSIST_ARRIVALS_MAX_BYTES,
     PERSIST_BATCH_BYTES,
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
 _log = Logger()
 NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is full: this command may not be durable"
 """Error reply for a write that has run in memory. It reaches the disk once there is space, if the node survives."""
+_NOT_SYNCED: Final = "MISCONF the log of the stores cannot be written, the disk does not respond: this command may not be durable"
 
 
 class _Pending:
@@ -118,6 +120,7 @@ class StoreLog(Sink):
         self.full = False  # whether the disk is full, so that writing is suspended
         # The current error, or empty. If creating a segment is denied, writing continues in the current one.
         self.fault = ""
+        self.disk_watch = DiskWatch(clock, self._probe_disk, lambda: len(self._batch or b"") + segments.unsynced_bytes)
         self.delayed = self.batches = 0  # `delayed`: how often changes had to wait for a running sync
 
     @property
@@ -252,6 +255,10 @@ class StoreLog(Sink):
 
         self.wait(written)
 
+    def abandon_waiters(self) -> None:
+        """Fail the callbacks of `wait` that have not run yet. The changes are still written."""
+        self._refuse_waiters(_NOT_SYNCED)
+
     def rotate(self, done: Callable[[int, str], None]) -> None:
         """Rotate to a new segment as soon as possible.
 
@@ -288,6 +295,7 @@ class StoreLog(Sink):
     def stop(self, done: Callable[[], None]) -> None:
         """Write the remaining changes, close the log and call ``done``. No changes may follow."""
         self._stopped = done
+        self.disk_watch.stop()
         if not self._busy:
             self._advance()
 
@@ -381,10 +389,10 @@ class StoreLog(Sink):
     def _write(self, batch: bytes) -> None:
         segments = self._segments
         if not segments.has_room(len(batch)) and self._clock.seconds() >= self._next_segment_at:
-            self._busy = True
+            self._begin_operation()
             self._journal.run(partial(segments.begin, self._now_hlc()), self._begun)
         elif self._fsync == ALWAYS:
-            self._busy = True
+            self._begin_operation()
             self._journal.write(segments, batch, self._written)
         elif self._is_slow:
             self._busy = True
@@ -397,8 +405,22 @@ class StoreLog(Sink):
                 error = fault
             self._on_write_result(error)
 
-    def _written(self, _: object, error: BaseException | None) -> None:
+    def _begin_operation(self) -> None:
+        self._busy = True
+        self.disk_watch.began()
+
+    def _end_operation(self) -> None:
+        self.disk_watch.ended()
         self._busy = False
+
+    def _probe_disk(self) -> None:
+        """Write an empty batch, and sync it."""
+        if not self._busy and self._batch is None:
+            self._batch, self._sync_due = b"", True
+            self._advance()
+
+    def _written(self, _: object, error: BaseException | None) -> None:
+        self._end_operation()
         self._on_write_result(error)
         self._advance()
 
@@ -411,6 +433,7 @@ class StoreLog(Sink):
                 self.full = False
                 self.fault = ""
                 _log.info("the log of the stores is writable again")
+                self.disk_watch.set_refusal("")
             if self._fsync == EVERYSEC and self._sync_timer is None:
                 self._sync_timer = self._clock.callLater(PERSIST_SYNC_SECONDS, self._sync_later)
         elif isinstance(error, DiskFullError):
@@ -419,7 +442,7 @@ class StoreLog(Sink):
             self._fail(error)
 
     def _begun(self, _: object, error: BaseException | None) -> None:
-        self._busy = False
+        self._end_operation()
         if isinstance(error, NoFileError):
             self._on_segment_denied(error)
         elif isinstance(error, DiskFullError):
@@ -450,11 +473,15 @@ class StoreLog(Sink):
             _log.error("{reason}; changes are kept in memory until there is space", reason=error)
         self.full = True
         self.fault = str(error)
+        self._clock.callLater(PERSIST_RETRY_SECONDS, self._try_again)
+        self.disk_watch.set_refusal(FULL)
+        self._refuse_waiters(NOT_KEPT)
+
+    def _refuse_waiters(self, error: str) -> None:
         refused = self._awaited + self._waiting + self._journal_waiters
         self._awaited, self._waiting, self._journal_waiters = [], [], []
-        self._clock.callLater(PERSIST_RETRY_SECONDS, self._try_again)
         for done in refused:
-            done(NOT_KEPT)
+            done(error)
 
     def _try_again(self) -> None:
         self._retry_due = True
@@ -462,11 +489,11 @@ class StoreLog(Sink):
             self._advance()
 
     def _begin_segment(self) -> None:
-        self._busy = True
+        self._begin_operation()
         rotation_waiters, self._rotation_waiters = self._rotation_waiters, []
 
         def begun(number: int, error: BaseException | None) -> None:
-            self._busy = False
+            self._end_operation()
             if isinstance(error, NoFileError):
                 self._on_segment_denied(error)
             elif error is None:
@@ -500,7 +527,7 @@ class StoreLog(Sink):
             for done in waiters:
                 done(None)
         else:
-            self._busy = True
+            self._begin_operation()
             self._journal.run(self._segments.sync, partial(self._synced, waiters))
 
     def _synced(self, waiters: list[Callable[[str | None], None]], _: object, error: BaseException | None) -> None:
@@ -509,7 +536,7 @@ class StoreLog(Sink):
             return
         for done in waiters:
             done(None)
-        self._busy = False
+        self._end_operation()
         self._advance()
 
     def _end(self) -> None:

@@ -374,6 +374,8 @@ class StoreRecovery:
     def _damaged(self, name: str, offset: int, reason: str) -> LogDamagedError:
         away = "it" if self._manifest is None else f"it and {self._manifest.path}"
         advice = f"restore the directory from a copy, or, if other nodes or an origin have the data, move {away} away"
+        if self._manifest is not None:
+            advice = self._manifest.advice or advice
         return LogDamagedError(f"{self._disk.path}/{name}", offset, f"{reason}; {advice}")
 
     # Records

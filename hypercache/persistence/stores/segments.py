@@ -83,6 +83,11 @@ class StoreSegments(SegmentedLog):
         return self._durable == self.end
 
     @property
+    def unsynced_bytes(self) -> int:
+        """The size of the appended data that is not durable."""
+        return self.end - self._durable
+
+    @property
     def durable_end(self) -> tuple[int, int]:
         """The number of the last segment, and the offset up to which it is durable."""
         return self._next - 1, self._durable

@@ -201,7 +201,8 @@ class QuorumStores(Sink):
                 unsettled=unsettled.get(name),
             )
         for node_id, member in state.members.items():
-            self._record_boot(node_id, member.boot)
+            is_admitted = node_id not in before.members or before.members[node_id].since_index != member.since_index
+            self._record_boot(node_id, member.boot, is_admitted=is_admitted)
         if self.stores != opened:
             timeout = self._timeout * _TIMEOUT_FRACTION
             self._guards = {name: QuorumGuard(self, store.primary, timeout) for name, store in self.stores.items()}
@@ -527,10 +528,10 @@ class QuorumStores(Sink):
             for store in self.stores.values():
                 store.primary.on_reconnect(node_id)
 
-    def _record_boot(self, node_id: int, boot: int) -> None:
-        """Record another node's boot number, and handle a restart."""
+    def _record_boot(self, node_id: int, boot: int, *, is_admitted: bool = False) -> None:
+        """Record another node's boot number, and handle a restart. A node that is admitted again may count its boots from 1."""
         before = self._boots.get(node_id, 0)
-        if boot > before:
+        if boot > before or (is_admitted and boot < before):
             self._boots[node_id] = boot
             if before and node_id != self.own_id:
                 for store in self.stores.values():

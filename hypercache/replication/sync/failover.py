@@ -117,6 +117,10 @@ class Failover:
         """Return each member of `pending` with the last committed view in which it was in sync."""
         return {each.node_id: each.view for each in self.failed.values() if each.outcome in (Outcome.PENDING, Outcome.BEHIND)}
 
+    def overdue(self) -> dict[int, list[int]]:
+        """Return, for each failed member whose failover has taken long, the replicas that it waits for."""
+        return {each.node_id: sorted(each.awaited) for each in self.failed.values() if each.awaited and not each.timeout.active()}
+
     @property
     def is_behind(self) -> bool:
         """Whether this node must be marked as not in sync, so that another replica is promoted."""

@@ -14,6 +14,7 @@ from hypercache.cluster_state.state import LogPosition
 from hypercache.errors import StorageError
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.persistence._disk_watch import WatchedDisk
 from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
 from hypercache.persistence.io_worker import JournalThread, KernelJournal, make_journal
@@ -43,6 +44,12 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _MANIFEST_NAME: Final = f"{STORES_DIRECTORY}.json"
+_MEMBER_ADVICE: Final = (
+    f"move {STORES_DIRECTORY} and {_MANIFEST_NAME} out of the data directory, and start the node again; it copies its keys from "
+    "their other replicas, and loses those that have none"
+)
+"""A member that continued with some of its files would claim to have every write that it has acknowledged."""
+
 _PROGRESS_SECONDS: Final = 5.0
 _REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
 _PERSISTENT_MODES: Final = ("snapshot", "log")
@@ -97,7 +104,8 @@ class LocalPersistence:
         self._make_journals = make_journals
         self._points = save_points(settings.snapshot_after)
         self.mode = settings.mode  # ``none``, ``snapshot``, ``log``, or ``storage`` (see `StorageTier`)
-        self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, current=identity.manifests_count))
+        advice, is_current = _MEMBER_ADVICE if identity.clustered else None, identity.manifests_count
+        self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, advice, current=is_current))
         self._boots = _as_storage_error(lambda: SavedBoots(make_disk(data_dir), self._manifest, identity.boot))
         self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
         # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
@@ -398,6 +406,10 @@ class LocalPersistence:
             done(False)
         else:
             log.sync(lambda error: done(error is None))
+
+    def watched_disk(self) -> WatchedDisk | None:
+        """Return the disk of the log; None without a log."""
+        return None if self._log is None else WatchedDisk(str(self._directory), self._log.disk_watch, self._log.abandon_waiters)
 
     def shutdown(self, save: bool | None) -> None:
         """Stop the node."""

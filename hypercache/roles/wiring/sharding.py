@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
+from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster.control._loss_monitor import LossMonitor
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.fences.gates import gate_slots
@@ -31,7 +32,7 @@ from hypercache.replication.service import Replication
 from hypercache.ring import View
 from hypercache.roles.process.tuning import report_failure
 from hypercache.serving import Event, Serving
-from hypercache.serving.reasons import CUT_OFF
+from hypercache.serving.reasons import CUT_OFF, LOG_BLOCKED
 from hypercache.store import store_name
 
 if TYPE_CHECKING:
@@ -79,6 +80,7 @@ class ShardingWiring(DataPlane):
         self.links = links or PeerLinks()
         self.control_machine = control_machine or ControlMachine()  # holds the applied cluster state
         self.branch_notices = BranchNotices(identity.node_id, self.links.links)
+        self.disks: DiskMonitor | None = None  # set by `watch_disks`
         self._local_log = log
         self._holds_branches = False
         self._settings = settings
@@ -184,6 +186,14 @@ class ShardingWiring(DataPlane):
         )
         cluster_port.watch_links(self.clock_skew, self.branch_notices)
 
+    def watch_disks(self, control: ControlPlane, cluster_port: ClusterPort, doubt_view: Callable[[], None]) -> DiskMonitor:
+        """Let the state of the members' disks decide who is in sync. ``doubt_view`` is as in `DiskMonitor`."""
+        self.disks = DiskMonitor(
+            control, self.ring, self.serving, links=self.links.links, doubt_view=doubt_view, clock=self._reactor
+        )
+        cluster_port.add_handler(self.disks.handler())
+        return self.disks
+
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
         self.quorum.applied(before, after)
@@ -262,7 +272,11 @@ class ShardingWiring(DataPlane):
         # A numbered store is created at its first use.
         names = [store_name(index) for index in range(min(keyspace.databases, STORES_MAX_COUNT)) if index not in keyspace.mapped]
         names += [name for name, store in keyspace.stores.items() if store.level == ASYNC]
-        return serving_report(self.serving, {name: self.ring.kind_of(name) for name in names}, self._reactor.seconds())
+        others = (each.node_id for each in self._state().members.values() if each.is_alive and each.node_id != self.ring.own_id)
+        return serving_report(self.serving, {name: self.ring.kind_of(name) for name in names}, self._reactor.seconds()) | {
+            "failovers": [{"failed": failed, "waits_for": peers} for failed, peers in self.replication.failover.overdue().items()],
+            "unlinked": [each for each in self.neighbors_among(others) if self.links.link_to(each) is None],
+        }
 
     def no_quorum_reason(self, *, has_leader: bool) -> str:
         """Return why SENTINEL CKQUORUM fails even if a majority is reachable; empty if it does not."""
@@ -275,6 +289,18 @@ class ShardingWiring(DataPlane):
         """Return whether this node may remain a primary."""
         lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
         return self.quorum.can_reach_majority() and not (lacks_writes or self._holds_branches)
+
+    def sick_members(self) -> Collection[int]:
+        """Return the members that have a sick disk."""
+        return () if self.disks is None else self.disks.sick_members()
+
+    def sick_step_down(self) -> MemberLevel | None:
+        """Return the command with which the leader takes the slots from one of them, if others can take the slots."""
+        return None if self.disks is None else self.disks.step_down()
+
+    def is_log_blocked(self) -> bool:
+        """Return whether too many voters cannot write for an entry to be committed."""
+        return self.serving.is_set(LOG_BLOCKED)
 
     def has_minority_writes(self) -> bool:
         """Return whether this node has writes from a partition that the members would merge, and may have to discard."""
@@ -321,7 +347,9 @@ class ShardingWiring(DataPlane):
         return any(store.tag_stats()[0] for store in self.keyspace.all_stores())
 
     def is_in_sync(self) -> bool:
-        """Return whether this boot of the node holds all the data that the ring assigns to it."""
+        """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""
+        if self.disks is not None and self.disks.stays_out_of_sync():
+            return False
         return self.replication.groups.is_in_sync and self.replication.copies.is_complete() and self.quorum.is_in_sync()
 
     def slot_counts(self) -> Mapping[int, int]:

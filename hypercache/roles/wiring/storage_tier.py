@@ -9,6 +9,7 @@ from twisted.internet.task import deferLater
 
 from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, DRAIN_STALL_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.persistence._disk_watch import WatchedDisk
 from hypercache.roles._limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
@@ -55,7 +56,8 @@ class StorageTier:
         self._state = state
         self._link_to = link_to
         self._reactor = reactor
-        file = file or QueueFile(Path(settings.node.data_dir) / QUEUE_DIRECTORY)
+        self._directory = Path(settings.node.data_dir) / QUEUE_DIRECTORY
+        file = file or QueueFile(self._directory)
         # Changes that the storage tier has not acknowledged yet.
         self.queue = WriteBehind(
             file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor, make_journal=make_journal, gate=gate
@@ -108,6 +110,10 @@ class StorageTier:
         self.backfill.stop()
         self._watch_task.stop()
         return self.queue.stop()
+
+    def watched_disk(self) -> WatchedDisk:
+        """Return the disk of the queue."""
+        return WatchedDisk(str(self._directory), self.queue.disk_watch, self.queue.abandon_waiters)
 
     async def deliver(self) -> None:
         """Wait until the tier has the queued changes, as long as it makes progress and for at most `DRAIN_SECONDS`."""

@@ -103,6 +103,12 @@ class QueueFile:
                     raise BackendUnavailableError(f"{self._path} has reached its limit of {size} bytes") from None
                 self._env.set_mapsize(size * _GROWTH)
 
+    def probe(self) -> None:
+        """Make a synced commit that changes nothing. Raises BackendUnavailableError if the disk is full or failing."""
+        with _translate_errors(), self._env.begin(write=True) as transaction:
+            transaction.put(b"probe", b"")
+            transaction.delete(b"probe")
+
     def read(self, after: int, count: int, size: int) -> list[QueuedChange]:
         """Return up to ``count`` changes, without regard to units.
 

@@ -27,6 +27,7 @@ from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.errors import BackendUnavailableError, BusyError
 from hypercache.limits import STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
+from hypercache.persistence._disk_watch import DiskWatch
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
@@ -127,6 +128,9 @@ class WriteBehind(Sink):
         self._commit_waiters: list[Done] = []
         self._committing = False
         self._running_commit_waiters: list[Done] = []
+        self._running_commit: list[QueuedChange] = []
+        self.disk_watch = DiskWatch(clock, self._probe_disk, lambda: sum(len(x.record.value or b"") for x in self._running_commit))
+        self._is_probe_due = False
         self._gate = gate
         self._release = None if gate is None else Release(gate, self._index, keyspace, self._in_transit)
         self._merged = MergedRecords(changes, self)
@@ -172,6 +176,7 @@ class WriteBehind(Sink):
             self._awaited_timer.cancel()
             self._awaited_timer = None
         self.room.close()
+        self.disk_watch.stop()
         done: Deferred[None] = Deferred()
         if self._thread is None:
             done.callback(None)
@@ -392,6 +397,17 @@ class WriteBehind(Sink):
         else:
             store.apply_put(record.key, record.value, record.deadline, record.stamp)
 
+    def abandon_waiters(self) -> None:
+        """Fail the replies that wait for a commit. The changes are still committed."""
+        waiters = self._running_commit_waiters + self._commit_waiters
+        self._running_commit_waiters, self._commit_waiters = [], []
+        for done in waiters:
+            done(NOT_DURABLE)
+
+    def _probe_disk(self) -> None:
+        self._is_probe_due = True
+        self._commit()
+
     def _commit(self) -> None:
         index = self._index
         # The buffer may have a part of a suspended script: a flush, keys drained before it was suspended, or records of a backfill.
@@ -403,7 +419,7 @@ class WriteBehind(Sink):
             # Only now, or newer deltas would hold them back again.
             for name in self._awaited.union(self._deltas, self._buffered).intersection(self._large_values.lagging):
                 self._send_large(name)
-        if not (self._buffered or self._deltas or index.dropped or self._commit_waiters):
+        if not (self._buffered or self._deltas or index.dropped or self._commit_waiters or self._is_probe_due):
             return
         buffered, self._buffered = self._buffered, {}
         deltas, self._deltas = self._deltas, {}
@@ -413,7 +429,11 @@ class WriteBehind(Sink):
         self._end_unit([queued.name for queued in added if queued.kind > Kind.FLOOR] if len(added) > 1 else ())
         dropped, index.dropped = index.dropped, []
         self._committing, self._running_commit_waiters, self._commit_waiters = True, self._commit_waiters, []
-        self._run(partial(self._file.change, added, dropped)).addBoth(self._committed, buffered, deltas, dropped, index.number)
+        self._running_commit = added
+        self.disk_watch.began()
+        # A commit without changes would not reach the disk.
+        work = self._file.probe if self._is_probe_due and not (added or dropped) else partial(self._file.change, added, dropped)
+        self._run(work).addBoth(self._committed, buffered, deltas, dropped, index.number)
 
     def _end_unit(self, held: Iterable[Name]) -> None:
         """Let a unit end here, unless it would lack large values. ``held`` are those that transactions may just have changed."""
@@ -437,7 +457,10 @@ class WriteBehind(Sink):
     ) -> None:
         self._committing = False
         waiters, self._running_commit_waiters = self._running_commit_waiters, []
-        self.failing = isinstance(result, Failure)
+        self.failing = self._is_probe_due = isinstance(result, Failure)
+        self._running_commit = []
+        self.disk_watch.ended()
+        self.disk_watch.set_refusal("cannot be written" if self.failing else "")
         if isinstance(result, Failure):
             self._outage.failed(result.getErrorMessage(), LogLevel.error)
             # Retry the failed changes, except those superseded since.

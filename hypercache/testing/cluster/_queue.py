@@ -31,6 +31,9 @@ class MemoryQueueFile(QueueFile):
             self.entries.pop(number, None)
         self.entries.update((each.number, each) for each in added)
 
+    def probe(self) -> None:
+        """Do nothing."""
+
     def read_units(self, after: int, ends: Sequence[int], size: int) -> tuple[list[QueuedChange], int]:
         """Return the changes to send, up to the last of ``ends``."""
         return [each for number, each in self.entries.items() if after < number <= ends[-1] and each.kind <= Kind.FLOOR], ends[-1]

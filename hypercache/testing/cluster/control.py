@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.control.reconciler import Reconciler
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
+    from hypercache.persistence._disk_watch import WatchedDisk
 
 
 class SimulatedControl(ControlPlane):
@@ -41,7 +42,9 @@ class SimulatedControl(ControlPlane):
         left: Callable[[], None],
         machine: ClusterMachine | None = None,
         drain_clients: Callable[[], Deferred[None]] = lambda: succeed(None),
+        disk: WatchedDisk | None = None,
     ) -> None:
+        self._watched_disk = disk
         self._log = log
         self._member = GroupMember(log, identity.node_id)
         self._since = since  # the last entry on its disk; 0 for none
@@ -78,6 +81,10 @@ class SimulatedControl(ControlPlane):
         """The reconciler of a node that has joined."""
         assert self._reconciler is not None
         return self._reconciler
+
+    def watched_disk(self) -> WatchedDisk | None:
+        """Return the model of the log's disk."""
+        return self._watched_disk
 
     def report_fitness(self) -> None:
         """Report a change of fitness, unless a script makes all decisions."""

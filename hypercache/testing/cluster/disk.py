@@ -10,6 +10,7 @@ import msgspec
 from hypercache.cluster_state.state import LogPosition
 from hypercache.raft_stores.stores import RefusingLog
 from hypercache.store import DEFAULT_STORE
+from hypercache.testing.cluster._device import Device
 
 if TYPE_CHECKING:
     import random
@@ -45,6 +46,7 @@ class HostDisk:
         self.images: dict[str, StoreImage] = {}  # the durable state
         self.sync_seconds = 0.0  # maximum duration of a sync; 0 makes every change durable at once
         self.is_stalled = False  # whether syncs cannot complete
+        self.device = Device("stores")
         self.ends: list[LogPosition] = []  # for each boot whose records it has kept; the offset counts calls of `sync`
         self._random = rng
         self._copies = b""
@@ -134,7 +136,7 @@ class HostDisk:
             self.images = {name: _damaged(current[name], rng) for name in damaged}
         elif not self.waits:
             self.images = current
-        elif not self.is_stalled:
+        elif not (self.is_stalled or self.device.is_blocked):
             torn = {name: _torn(self.images.get(name), image) for name, image in current.items()}
             self.images = rng.choice((self.images, self.images, self._syncing or self.images, torn, current))
 
@@ -150,10 +152,12 @@ class HostDisk:
         if self._waiting and self._syncing is None:
             self._syncing = self.capture()
             waiting, self._waiting = self._waiting, []
-            self._clock.callLater(self._random.random() * self.sync_seconds, self._end_sync, self._syncing, waiting)
+            self._clock.callLater(
+                self._random.random() * self.sync_seconds + self.device.delay, self._end_sync, self._syncing, waiting
+            )
 
     def _end_sync(self, images: dict[str, StoreImage], waiting: list[Callable[[bool], None]]) -> None:
-        if self.is_stalled:
+        if self.is_stalled or self.device.is_blocked:
             self._clock.callLater(_POLL_SECONDS, self._end_sync, images, waiting)
             return
         self.images, self._syncing = images, None

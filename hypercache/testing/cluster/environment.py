@@ -132,6 +132,7 @@ class SimulatedEnvironment(MachineEnvironment):
             left=lambda: host.call_soon(world.shut_down_removed, host),
             machine=machine,
             drain_clients=drain_clients,
+            disk=host.raft_device.watched(self._clock),
         )
 
 

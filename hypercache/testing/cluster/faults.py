@@ -9,6 +9,7 @@ import msgspec
 from hypercache.cluster_state.commands import Command, SetAnchor, SetMemberState, SetSharding, SetWeight, proposal
 from hypercache.cluster_state.state import MemberState, Sharding
 from hypercache.slots import SLOTS
+from hypercache.testing.cluster._device import DiskFault
 from hypercache.testing.cluster.node import REQUEST_KINDS
 from hypercache.testing.cluster.observed_data import STORE
 from hypercache.testing.raft.invariants import InvariantError
@@ -73,6 +74,7 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     slow_link: float = 0.0  # for a while, one link or all links have a long round trip
     clock_step: float = 0.0  # all wall clocks step back or forward, at about the same time
     proxy_fault: float = 0.0  # a proxy is killed, paused, or cut off from some nodes
+    sick_disk: float = 0.0  # the disks of one node or of all are full, hung or slow; a node may then get no log entries
     # The second fault of `double`: its delay in seconds, its kind and its duration. By default they are random.
     second: tuple[float, str, float] | None = None
     singly: bool = False  # whether a node fails only while all others are in sync
@@ -90,7 +92,7 @@ class ClusterNemesis:
         self._world = world
         self._faults = faults
         self._random = world.random
-        kinds = {getattr(self, f"_{kind}"): getattr(faults, kind) for kind in CLUSTER_FAULT_KINDS}
+        kinds = {getattr(self, f"_{kind}"): getattr(faults, kind) for kind in (*CLUSTER_FAULT_KINDS, "sick_disk")}
         self._scheduler = FaultScheduler(world.clock, world.random, kinds, self._pause, world.trace)
 
     def start(self) -> None:
@@ -109,6 +111,8 @@ class ClusterNemesis:
         world.log.deposed_leader = 0
         world.stalled.clear()
         self._end_storm()
+        for sick in world.hosts.values():
+            sick.set_disk_faults()
         for host in world.machines.values():
             if not host.alive and not host.left:
                 host.start()
@@ -232,6 +236,23 @@ class ClusterNemesis:
             self._world.trace(f"node {victim.number} sleeps for {seconds:.3f} s")
             victim.sleep()
             self._scheduler.after(seconds, victim.wake)
+
+    def _sick_disk(self) -> None:
+        victim, random = self._victim(), self._random
+        if victim is None:
+            return
+        fault = random.choice(list(DiskFault))
+        raft, stores = random.choice(((fault, None), (None, fault), (fault, fault)))
+        is_shared = not self._faults.singly and random.random() < 0.2
+        seconds = self._duration() + random.choice((0.0, 5.0))
+        for host in self._world.hosts.values() if is_shared else (victim,):
+            self._world.trace(f"the disks of node {host.number} are {raft or 'well'} and {stores or 'well'} for {seconds:.3f} s")
+            host.set_disk_faults(raft=raft, stores=stores)
+            self._scheduler.after(seconds, host.set_disk_faults)
+        if victim.raft_device.is_blocked and not is_shared and victim.number != self._world.log.leader and random.random() < 0.5:
+            # The leader has sent it as much as it may have unsynced.
+            self._world.log.lagging.add(victim.number)
+            self._scheduler.after(seconds, self._world.log.lagging.discard, victim.number)
 
     def _proxy_fault(self) -> None:
         proxy = self._random.choice(list(self._world.proxies.values()))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import LogPosition
+from hypercache.testing.cluster._device import Device, DiskFault
 from hypercache.testing.cluster._queue import MemoryQueueFile
 from hypercache.testing.cluster.disk import HostDisk
 from hypercache.testing.cluster.machine import Machine
@@ -24,10 +25,23 @@ class Host(Machine[SimulatedNode]):
     def __init__(self, world: World, number: int, ahead: float, *, member: bool) -> None:
         super().__init__(world, number, ahead, f"n{number}")
         self.disk = HostDisk(world.random)
+        self.raft_device = Device(f"{self.name}/raft")
         self.queue_file = MemoryQueueFile()  # used with ``persistence.mode=storage``
         self.applied = 0  # the last log entry on its disk; 0 for none
         if member:
             self.identity.adopt_cluster(world.cluster_id, joined=True)
+
+    @property
+    def has_sick_disk(self) -> bool:
+        """Whether one of its disks has a fault."""
+        return bool(self.raft_device.fault or self.disk.device.fault)
+
+    def set_disk_faults(self, *, raft: DiskFault | None = None, stores: DiskFault | None = None) -> None:
+        """Break or repair the disks of the two logs. The faults end with the process."""
+        self.raft_device.set_fault(raft)
+        self.disk.device.set_fault(stores)
+        blocked = self._world.log.blocked
+        (blocked.add if self.raft_device.is_blocked else blocked.discard)(self.number)
 
     def _assemble(self, clock: NodeClock) -> SimulatedNode:
         self.disk.ends.append(LogPosition(self.identity.boot))
@@ -46,6 +60,7 @@ class Host(Machine[SimulatedNode]):
         else:
             # The queue is the only file with records.
             self.disk.ends = []
+        self.set_disk_faults()
 
 
 class ProxyHost(Machine[SimulatedProxy]):

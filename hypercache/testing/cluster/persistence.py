@@ -11,6 +11,7 @@ from hypercache.persistence.overrides import OverridesFile, SavedOverrides
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.persistence._disk_watch import WatchedDisk
     from hypercache.testing.cluster.host import Host
     from hypercache.testing.sim.clock import NodeClock
 
@@ -30,6 +31,10 @@ class SimulatedPersistence:
         self.discards_at_stop = False
         self._host = host
         self._clock = clock
+
+    def watched_disk(self) -> WatchedDisk:
+        """Return the model of the disk."""
+        return self._host.disk.device.watched(self._clock)
 
     def begin_loading(self) -> None:
         """Do nothing: a simulated node opens its ports and loads in one step."""

@@ -93,9 +93,9 @@ def forgetting(seed: int) -> ClusterScenario:
 
 
 def outages(seed: int) -> ClusterScenario:
-    """Several or all nodes lose power at once and recover from their disks."""
+    """Several or all nodes lose power at once and recover from their disks. In every other run, disks are sick too."""
     rng = random.Random(seed)
-    scenario = _scenario(rng, 3, 3, every=4.0, blackout=2.0, crash=1.0, isolate=1.0, durable=1.0)
+    scenario = _scenario(rng, 3, 3, every=4.0, blackout=2.0, crash=1.0, isolate=1.0, sick_disk=seed // 8 % 2 * 8.0, durable=1.0)
     return replace(scenario, sync_seconds=rng.choice((0.01, 0.05, 0.3)))
 
 

@@ -24,7 +24,7 @@ from hypercache.serving import Verdict
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from hypercache.testing.sim.clock import HeapClock
 
@@ -184,6 +184,7 @@ class SimulatedLog:
         self.configuration_index = 0
         self.members: dict[int, GroupMember] = {}  # the running members, by node id
         self.lagging: set[int] = set()  # nodes that receive no entries
+        self.blocked: set[int] = set()  # nodes that cannot write their log, so that they neither vote nor acknowledge
         self._delivers = delivers  # returns whether two nodes are running, and the first one's messages reach the second
         self._link_latency = link_latency  # returns the seconds that a slow link adds between two nodes
         self._states = [self.machine.state]
@@ -295,6 +296,9 @@ class SimulatedLog:
             # Members propose on behalf of joining nodes. Proposals of removed nodes are ignored.
             self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
             return
+        if not self._has_writing_majority(self.leader):
+            self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
+            return
         _, _, kind, payload = split_entry(data)
         if kind == EntryKind.STORES:
             # Each member applies it to its own stores. The proposer gets the result then.
@@ -307,11 +311,11 @@ class SimulatedLog:
         self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
 
     def _transfer(self, leader: int, target: int) -> None:
-        if leader == self.leader and self.reaches(leader, target) and self._has_majority(target):
+        if leader == self.leader and self.reaches(leader, target) and self._can_win(target):
             self._begin_term(target)
 
     def _change(self, configuration: Configuration) -> None:
-        if self.leader and self._has_majority(self.leader):
+        if self.leader and self._has_writing_majority(self.leader):
             self._configure(configuration)
 
     def _confirm(self, member: GroupMember, read: Deferred[None]) -> None:
@@ -402,7 +406,7 @@ class SimulatedLog:
         now = self._clock.seconds()
         if self._vacant_since is None:
             self._vacant_since, self._timeout = now, self._random.uniform(*self.election_seconds)
-        able = [node for node in self.configuration.voters if node in self.members and self._has_majority(node)]
+        able = [node for node in self.configuration.voters if self._can_win(node)]
         if able and now - self._vacant_since >= self._timeout:
             self._begin_term(self._random.choice(able))
 
@@ -414,9 +418,15 @@ class SimulatedLog:
         # The new leader's no-op entry, which expires no key.
         self._record_entry(has_time=False)
 
-    def _has_majority(self, node: int) -> bool:
+    def _can_win(self, node: int) -> bool:
+        return node not in self.blocked and self._has_writing_majority(node)
+
+    def _has_writing_majority(self, node: int) -> bool:
+        return self._has_majority(node, self.blocked)
+
+    def _has_majority(self, node: int, without: Collection[int] = ()) -> bool:
         voters = self.configuration.voters
-        reached = sum(voter in self.members and self.reaches(node, voter) for voter in voters)
+        reached = sum(voter in self.members and voter not in without and self.reaches(node, voter) for voter in voters)
         return node in self.members and node in voters and reached > len(voters) // 2
 
     def _latency(self) -> float:

@@ -129,6 +129,15 @@ class BarrierPassed(Message, frozen=True, gc=False):
     TYPE = 0x77
 
 
+class DiskReport(Message, frozen=True, gc=False):
+    """Gives a cache node of release 0.6.0 or later the state of the sender's disks, for 2 s; never answered."""
+
+    TYPE = 0x3D
+    PARTS = (u8("raft"), u8("data"))
+    raft: int  # the disk of the Raft log: 0 healthy, 1 doubtful, 2 sick, 3 blocked
+    data: int  # likewise, for the log of the stores or the write-behind queue
+
+
 class ParameterOverride(Message, frozen=True, gc=False):
     """The latest cluster-wide CONFIG SET or reset of one parameter. The higher stamp wins, then the higher origin."""
 

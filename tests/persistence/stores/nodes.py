@@ -66,6 +66,7 @@ class Jobs:
 
 class Identity:
     manifests_count = True
+    clustered = False
 
     def __init__(self, boot: int, node_id: int = NODE) -> None:
         self.boot = boot

@@ -186,9 +186,13 @@ def test_disk_error_is_reported_to_the_client_and_retried(
     told = node.put(b"k", b"v")
     node.until(lambda: told)
     assert told == [NOT_DURABLE]
+    assert node.queue.disk_watch.fault == "cannot be written"
     monkeypatch.setattr(node.queue._file, "change", working)
     node.level()
     assert values(storage) == {b"k": b"v"}
+    node.until(lambda: not node.queue.disk_watch.fault)
+    node.level()
+    assert node.queue._file.read(0, 10, 1000) == [], "the commits that test the disk leave nothing"
 
 
 @pytest.mark.parametrize("seed", range(6))

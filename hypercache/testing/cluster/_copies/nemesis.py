@@ -39,7 +39,11 @@ class CopiesNemesis(ClusterNemesis):
     def __init__(self, world: World, scenario: CopiesScenario, outages: Outages) -> None:
         durable = 0.85 if scenario.has_log else 0.0
         faults = ClusterFaults(
-            every=scenario.every, durable=durable, skew=scenario.skew, nodes_max=scenario.nodes + JOINS_MAX_COUNT
+            every=scenario.every,
+            durable=durable,
+            skew=scenario.skew,
+            nodes_max=scenario.nodes + JOINS_MAX_COUNT,
+            singly=scenario.singly,
         )
         super().__init__(world, faults)
         self.injected: Listeners[[]] = Listeners()  # called after each fault

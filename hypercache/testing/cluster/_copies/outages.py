@@ -66,7 +66,7 @@ class Outages:
         return [each for each in self.all if each.end >= time]
 
     def has_failed(self, node: int, start: float, end: float) -> bool:
-        """Return whether a node was dead, paused, cut off or out of sync at some time in a period."""
+        """Return whether a node was dead, paused, cut off, sick or out of sync at some time in a period."""
         return any(start - _POLL_SECONDS <= each <= end for each in self._failed_at.get(node, ()))
 
     def is_cut_off(self, node: int) -> bool:
@@ -85,6 +85,7 @@ class Outages:
         died = {number for number, count in self._starts.items() if starts.get(number) != count}
         self._starts = starts
         down = {host.number for host in hosts if not host.is_running or host.is_stopping or host.number in died}
+        down |= {host.number for host in hosts if host.has_sick_disk}
         behind = {host.number for host in hosts if not self._is_in_sync(host)}
         for number in down | behind | died | set(filter(self.is_cut_off, starts)):
             self._failed_at.setdefault(number, []).append(now)

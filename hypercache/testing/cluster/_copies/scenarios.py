@@ -23,6 +23,7 @@ _FAULTS: Final = {"crash": 2.0, "stop": 1.0, "sleep": 1.0, "isolate": 1.0, "cut_
 _MOVES: Final = {"join": 0.7, "leave": 0.7, "weigh": 0.5}
 _WIDE_FAULTS: Final = {"split": 1.5, "blackout": 0.3, "lag": 0.5, "depose": 0.5}
 _HELD_EVERY_COUNT: Final = 10
+_SICK_REMAINDERS: Final = (3, 6)
 
 
 class Mode(StrEnum):
@@ -88,7 +89,7 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def copies_scenario_of(seed: int) -> CopiesScenario:
-    """Return the scenario for a seed. In every tenth, some or all nodes hold the feature level."""
+    """Return the scenario for a seed. In every tenth, some or all nodes hold the feature level; in two others, disks fail."""
     rng = random.Random(f"copies {seed}")
 
     def with_probability(probability: float) -> bool:
@@ -108,6 +109,8 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         faults[rng.choice(("crash", "cut_off", "flap"))] = 2.0
     if with_probability(0.25):
         faults["age"] = 1.5
+    if seed % _HELD_EVERY_COUNT in _SICK_REMAINDERS:
+        faults["sick_disk"] = 4.0
     held = rng.choice((1, 1, 2, nodes)) if is_held else 0
     if held and with_probability(0.6):
         faults["upgrade"] = 4.0
