@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import Change
-from hypercache.store.table import ORIGIN_MASK
+from hypercache.changes.stamps import ORIGIN_MASK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping

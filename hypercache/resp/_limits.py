@@ -37,7 +37,7 @@ FLUSH_AHEAD_MAX_SECONDS: Final = 86_400.0
 # Keys that a node tracks for all clients with client-side caching (``tracking-table-max-keys``).
 TRACKED_KEYS_MAX_COUNT: Final = 1_000_000
 # Keys per iteration of the event loop, when all tracked keys are invalidated by name.
-INVALIDATION_STEP_COUNT: Final = 512
+TRACKING_STEP_COUNT: Final = 512
 
 # Sentinel
 

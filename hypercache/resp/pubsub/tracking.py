@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.listeners import Listeners
-from hypercache.resp._limits import INVALIDATION_STEP_COUNT, TRACKED_KEYS_MAX_COUNT
+from hypercache.resp._limits import TRACKED_KEYS_MAX_COUNT, TRACKING_STEP_COUNT
 from hypercache.resp.metadata.traits import IS_BATCH
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, bulks, integer, nil, push
@@ -382,13 +382,13 @@ class Trackers:
         self.schedule_delivery()
 
     def invalidate_all(self, store: str | None = None, *, only_elsewhere: bool = False) -> None:
-        """Invalidate the tracked keys of a store, or of all stores, by name. It takes `INVALIDATION_STEP_COUNT` per delivery."""
+        """Invalidate the tracked keys of a store, or of all stores, by name. It takes `TRACKING_STEP_COUNT` per delivery."""
         for reads in (self.elsewhere,) if only_elsewhere else (self.here, self.elsewhere):
             self._outdated.update({(reads, name): keys for name, keys in reads.keys_by_store(store).items()})
         self.schedule_delivery()
 
     def _take_outdated(self) -> None:
-        left = INVALIDATION_STEP_COUNT
+        left = TRACKING_STEP_COUNT
         for (reads, store), keys in list(self._outdated.items()):
             while keys and left:
                 key, left = keys.pop(), left - 1

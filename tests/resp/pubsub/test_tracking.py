@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from hypercache.changes.dispatcher import Changes
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp import RequestParser, Session, engine_for
-from hypercache.resp._limits import INVALIDATION_STEP_COUNT
+from hypercache.resp._limits import TRACKING_STEP_COUNT
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.pubsub.tracking import Trackers
 from hypercache.resp.replies import NIL3, OK, bulk, integer
@@ -352,12 +352,12 @@ def test_overlap_is_found_among_many_prefixes() -> None:
 def test_all_keys_are_invalidated_by_name_in_steps() -> None:
     node = Node()
     client = Client(node, 1, 3)
-    keys = [f"key{number}" for number in range(2 * INVALIDATION_STEP_COUNT + 1)]
+    keys = [f"key{number}" for number in range(2 * TRACKING_STEP_COUNT + 1)]
     client.run("CLIENT", "TRACKING", "ON")
     client.run("MGET", *keys)
     node.trackers.invalidate_all()
     node.trackers.settle()
-    assert node.trackers.here.count == INVALIDATION_STEP_COUNT + 1
+    assert node.trackers.here.count == TRACKING_STEP_COUNT + 1
     assert client.told() == b"".join(map(invalid, reversed(keys)))
 
 
