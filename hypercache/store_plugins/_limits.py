@@ -7,8 +7,8 @@ from hypercache.limits import KIB
 # One call of `IKeyObserver.keys_changed` gets this many keys, or fewer if their values have this size.
 CHANGED_KEYS_BATCH_COUNT: Final = 32
 CHANGED_KEYS_BATCH_BYTES: Final = 256 * KIB
-# A step of indexing grows to this while changes outpace it.
-CHANGED_KEYS_STEP_MAX_SECONDS: Final = 0.02
+# A step of indexing grows to this while changes outpace it. A query that waits for the index may add a step to the same cycle.
+CHANGED_KEYS_STEP_MAX_SECONDS: Final = 0.008
 # The clients that write an observer's keys wait while it has this much work, unless one of its calls has already taken this long.
 CHANGED_KEYS_LAG_SECONDS: Final = 0.25
 CHANGED_KEYS_STALL_SECONDS: Final = 10.0

@@ -104,6 +104,7 @@ class StorePlugins:
         self._stores: dict[str, _AttachedStore] = {}
         self._next_step: IDelayedCall | None = None
         self._is_stopped = False
+        self._is_behind = False  # whether the last time slice has left changes to deliver
         self._turn = 0  # rotates the subscription that goes first
         if metadata is not None:
             metadata.on_change.subscribe(self._metadata_changed)
@@ -129,8 +130,10 @@ class StorePlugins:
         if not self._factories or self._is_suspended():
             return
         self._follow_stores()
-        self._cancel_step()
-        self._deliver()
+        # Otherwise two full time slices could run in one cycle of the event loop.
+        if self._next_step is None or not self._is_behind:
+            self._cancel_step()
+            self._deliver()
 
     def is_indexing(self) -> bool:
         """Return whether a working observer has not got the existing keys yet, or lags far behind."""
@@ -235,6 +238,7 @@ class StorePlugins:
                 busy.remove(subscription)
             if self._timer() > end:
                 break
+        self._is_behind = bool(busy)
         for attached in list(self._stores.values()):
             self._run_tasks(attached.feed)
             _account(attached)

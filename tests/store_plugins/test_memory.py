@@ -91,6 +91,7 @@ def test_scan_waits_for_eviction_and_its_memory_counts_in_full():
     while mirror.subscription.progress < 1:
         for _ in range(20):
             next(search, None)
+            node.wait(1)
             node.host.maintain()
         assert store.table.used_bytes + mirror.used_bytes() < 1.2 * node.keyspace.maxmemory
         node.keyspace.maintain(bool)
@@ -103,5 +104,6 @@ def test_scan_does_not_wait_for_evictions_that_cannot_happen(reason):
     if reason == "no primary records":
         node.session.store.owned = bytes(SLOTS)
     for _ in range(200):
+        node.wait(1)
         node.host.maintain()
     assert len(mirror.current() if reason == "transaction" else mirror.values) == 3000

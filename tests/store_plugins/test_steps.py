@@ -71,3 +71,14 @@ def test_failing_step_is_logged_and_causes_a_reset(second_step):
     node.run("DEL", "k")
     node.wait(1000)
     assert (mirror.current(), mirror.calls) == ({}, ["end", "reset"])
+
+
+def test_maintenance_adds_no_time_slice_to_an_observer_that_is_behind():
+    node = PluginNode(mirror=MirrorFactory(b""))
+    mirror, node.tick = node.state(), 1.0
+    node.run("MSET", *range(400))
+    counts = []
+    for step in (node.host.maintain, node.host.maintain, lambda: node.wait(1)):
+        step()
+        counts.append(len(mirror.values))
+    assert 0 < counts[0] == counts[1] < counts[2]

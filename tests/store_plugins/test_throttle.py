@@ -247,7 +247,7 @@ def test_returned_writes_are_repeated_a_few_at_a_time(monkeypatch: pytest.Monkey
 
 def test_writes_that_have_waited_beyond_the_timeout_follow_their_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(send_queues, "FORWARD_REPEATS_MAX_COUNT", 2)
-    cluster, _ = slow_primary(3, 40)
+    cluster, _ = slow_primary(3, 20)
     clients = forwarded_load(cluster, cluster.add_proxy(), 50)
     cluster.run(2.5 * FORWARD_TIMEOUT_SECONDS)
     assert not all(client.replies for client in clients)
