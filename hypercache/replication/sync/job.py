@@ -16,6 +16,7 @@ from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_PULL_RECORDS_COUNT,
     ANTI_ENTROPY_PULLS_COUNT,
     ANTI_ENTROPY_RETRY_MAX_SECONDS,
+    ANTI_ENTROPY_SLICE_COUNT,
     ANTI_ENTROPY_SLOTS_COUNT,
     ANTI_ENTROPY_SLOTS_FIRST_COUNT,
     HANDOVER_RETRY_SECONDS,
@@ -86,6 +87,7 @@ class SyncJob:
         # Number of records transferred in both directions, and whether the next step is queued in the scheduler.
         self._moved = 0
         self._queued = False
+        self._has_sent = False
         first_delay = HANDOVER_RETRY_SECONDS if urgent else ANTI_ENTROPY_RETRY_FIRST_SECONDS
         self._backoff = Backoff(first_delay, ANTI_ENTROPY_RETRY_MAX_SECONDS)
         self._retries = 0
@@ -174,7 +176,9 @@ class SyncJob:
             self._finish(in_sync=False)
             return 0
         self._advance()
-        return checked // READS_PER_WRITE
+        # The end of a job updates the state of every store. Jobs for empty stores end with their first response, all in one read.
+        is_first, self._has_sent = not self._has_sent, True
+        return ANTI_ENTROPY_SLICE_COUNT if is_first and self.slots and not self._urgent else checked // READS_PER_WRITE
 
     def _retry(self) -> None:
         again, self._retry_pulls = self._retry_pulls, []
