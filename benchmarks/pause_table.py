@@ -36,12 +36,14 @@ class Kind(msgspec.Struct, frozen=True):
         whole: returns the command that creates the large value of a size, if adding its members would be too slow.
         schema: the arguments of FT.CREATE, if the type can be indexed.
         has_peer: whether Valkey has the type without a module.
+        is_restored: whether its large value is built only once per run, because that is slow, and then restored.
     """
 
     add: str
     whole: Callable[[int], tuple[object, ...]] | None = None
     schema: str = ""
     has_peer: bool = True
+    is_restored: bool = False
 
 
 KINDS: Final = {
@@ -58,7 +60,7 @@ KINDS: Final = {
         "ON JSON SCHEMA $.tag AS tag TAG",
         has_peer=False,
     ),
-    "bloom": Kind("BF.ADD KEY MEMBER", has_peer=False),
+    "bloom": Kind("BF.ADD KEY MEMBER", has_peer=False, is_restored=True),
 }
 
 
@@ -79,15 +81,19 @@ class Data(msgspec.Struct, frozen=True):
         """The key in a request of `benchmarks.load`."""
         return RANDOM if self.shape == SMALL else LARGE
 
-    def create(self, system: System) -> None:
-        """Replace all keys, and empty the log."""
+    def create(self, system: System, dumps: dict[Data, bytes]) -> None:
+        """Replace all keys, and empty the log. ``dumps`` keeps the large values that are restored."""
         system.ask("FLUSHALL")
         system.save("BGREWRITEAOF")
         whole = KINDS[self.kind].whole
         if whole and self.shape == LARGE:
             system.ask(*whole(self.size))
+        elif self in dumps:
+            system.ask("RESTORE", LARGE, 0, dumps[self])
         elif self.size:
             self.add(system, self.size)
+            if KINDS[self.kind].is_restored and self.shape == LARGE:
+                dumps[self] = system.ask("DUMP", LARGE)
 
     def add(self, system: System, count: int) -> None:
         """Write to ``count`` keys or members."""

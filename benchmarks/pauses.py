@@ -112,6 +112,7 @@ def _measure_all(cases: Sequence[Case], repair_seconds: float) -> Iterator[tuple
     """Yield our pause and the peer's for each case. Servers and data are kept for the next case if possible."""
     running: Setup | None = None
     held: dict[System, Data] = {}
+    dumps: dict[Data, bytes] = {}
     with ExitStack() as stack:
         for case in cases:
             work = WORKS[case.work]
@@ -120,7 +121,7 @@ def _measure_all(cases: Sequence[Case], repair_seconds: float) -> Iterator[tuple
                 stack.close()
                 both, running, held = stack.enter_context(systems(setup, repair_seconds)), setup, {}
             began = time.monotonic()
-            pauses = [_measure(case, system, held) for system in both[: 1 + case.has_peer]]
+            pauses = [_measure(case, system, held, dumps) for system in both[: 1 + case.has_peer]]
             waits = " | ".join(f"{each.wait_ms:.0f} ms ({each.note})" for each in pauses)
             click.echo(f"{case}: {waits}, in {time.monotonic() - began:.0f} s", err=True)
             if work.changes_servers or any(math.isinf(each.wait_ms) for each in pauses):
@@ -128,7 +129,7 @@ def _measure_all(cases: Sequence[Case], repair_seconds: float) -> Iterator[tuple
             yield pauses[0], pauses[1] if case.has_peer else None
 
 
-def _measure(case: Case, system: System, held: dict[System, Data]) -> Pause:
+def _measure(case: Case, system: System, held: dict[System, Data], dumps: dict[Data, bytes]) -> Pause:
     """Run a case on one system. ``held`` has the data that each system has."""
     work, data = WORKS[case.work], case.data
 
@@ -138,7 +139,7 @@ def _measure(case: Case, system: System, held: dict[System, Data]) -> Pause:
 
     try:
         if held.pop(system, None) != data:
-            data.create(system)
+            data.create(system, dumps)
         if not work.changes_data:
             held[system] = data
         if work.before:
