@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from hypercache.changes.outbox import COPIED, Change
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.changes.version_vectors import Version
+    from hypercache.store._frozen_record import FrozenRecord
     from hypercache.wire.extension import Trace
 
 FLUSH_COMMAND: Final = b"*1\r\n$7\r\nFLUSHDB\r\n"
@@ -27,6 +29,7 @@ _FIXED_BYTES: Final = 18 + 21 + 64
 # Plain ints, because they are compared for each message.
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
+_SET_TYPED: Final = int(Operation.SET_TYPED)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 SET_KEPT: Final = int(Operation.SET_KEPT)
@@ -86,6 +89,10 @@ class SourceStore(Protocol):
         """Return the live record of a key."""
         ...
 
+    def freeze_record(self, key: bytes) -> FrozenRecord | None:
+        """Return the live record of a key if it is slow to encode."""
+        ...
+
     def tombstone(self, key: bytes) -> int:
         """Return the stamp of the key's deletion, or 0."""
         ...
@@ -114,6 +121,27 @@ class SourceStore(Protocol):
     def slot_keys(self, slot: int) -> list[bytes]:
         """Return the keys of a slot, including deleted ones."""
         ...
+
+
+class FrozenPayload(Pieces):
+    """The payload of a request with a frozen record. Encode `record` in steps first, or reading `pieces` does that at once."""
+
+    def __init__(self, record: FrozenRecord, build: Callable[[], Payload]) -> None:
+        self.record = record
+        self._build = build
+
+    def __len__(self) -> int:
+        return len(self.record)
+
+    @cached_property
+    def payload(self) -> Payload:
+        """The encoded request."""
+        return self._build()
+
+    @property
+    def pieces(self) -> tuple[bytes, ...]:  # type: ignore[override]
+        """See `Pieces`."""
+        return self.payload.pieces if isinstance(self.payload, Pieces) else (self.payload,)
 
 
 class EncodedRequest(NamedTuple):
@@ -186,7 +214,6 @@ class RequestBuilder:
         trace: Trace | None = None,
         base_stamp: int = 0,
         flags: int = 0,
-        record: RecordLike | None = None,
     ) -> EncodedRequest | None:
         """Return the request that replicates a key, or None if there is nothing to send.
 
@@ -200,10 +227,9 @@ class RequestBuilder:
             trace: the trace of the write, if it is traced.
             base_stamp: the stamp at which the peer holds the key; 0 if unknown.
             flags: `Operation.PART` for a part of a unit, otherwise 0.
-            record: the key's current record, if it has been encoded ahead.
         """
         route = _Route(number, stream, trace, flags)
-        record = record or store.record(key)
+        record = store.record(key)
         resolver = store.conflict_resolver
         # A copy repairs the peer, so it needs the current version.
         if resolver is not None and resolver.displaced and self.extended and change is not COPIED:
@@ -224,19 +250,29 @@ class RequestBuilder:
                 message = ReplicateData(_APPLY, ttl, store.name, key, commands)
                 return self._encode_request(store, message, stamp, base_stamp, route)._replace(operation=DELTA_APPLY)
         if follows:
-            message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
+            return self._encode_request(store, ReplicateData(_EXPIRE, ttl, store.name, key, b""), stamp, follows, route)
+        frozen = store.freeze_record(key) if self.extended and record.size >= DELTA_VALUE_MIN_BYTES else None
+        if frozen is None:
+            return self._full_value(store, key, record, ttl, route)
+        # The store forgets the vector when the key changes.
+        vector = None if resolver is None else store.vector_of(key, stamp)
+        build = partial(self._full_value, store, key, frozen, ttl, route, vector)
+        return EncodedRequest(_SET_TYPED, stamp, FrozenPayload(frozen, lambda: build().payload))
+
+    def _full_value(
+        self, store: SourceStore, key: bytes, record: RecordLike, ttl: int, route: _Route, vector: dict[int, int] | None = None
+    ) -> EncodedRequest:
+        value, stamp = record.value, record.stamp
+        if not self._fits(store, key, value):
+            # A missing key at the peer is better than a stale value.
+            self.oversized += 1
+            return self._delete(store, key, stamp, store.backing is not None, route)
+        reference = self.reference_to(value) if self.reference_to is not None and type(value) is bytes else None
+        if reference is None:
+            message = set_message(store.name, key, value, ttl)
         else:
-            value = record.value
-            if not self._fits(store, key, value):
-                # A missing key at the peer is better than a stale value.
-                self.oversized += 1
-                return self._deletion(store, key, Change(0, stamp, store.floor), route)
-            reference = self.reference_to(value) if self.reference_to is not None and type(value) is bytes else None
-            if reference is None:
-                message = set_message(store.name, key, value, ttl)
-            else:
-                message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
-        return self._encode_request(store, message, stamp, follows, route)
+            message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
+        return self._encode_request(store, message, stamp, 0, route, vector)
 
     def part(self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, number: int) -> EncodedRequest:
         """Return the request for a part of a unit whose message was built earlier."""
@@ -256,8 +292,9 @@ class RequestBuilder:
     def _deletion(self, store: SourceStore, key: bytes, change: Change, route: _Route) -> EncodedRequest | None:
         """Return the deletion request for a missing key."""
         stamp, evicted = deletion_of(store, key, change, extended=self.extended)
-        if not stamp:
-            return None
+        return self._delete(store, key, stamp, evicted, route) if stamp else None
+
+    def _delete(self, store: SourceStore, key: bytes, stamp: int, evicted: bool, route: _Route) -> EncodedRequest:
         # A deletion with `follows` set is an eviction: the storage tier still has the record.
         follows = stamp - 1 if evicted else 0
         return self._encode_request(store, ReplicateData(_DELETE, 0, store.name, key, b""), stamp, follows, route)

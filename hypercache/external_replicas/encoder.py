@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import COMPILED
@@ -12,9 +13,11 @@ from hypercache.external_replicas.deltas import changed_fields, replayable
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KIB
 from hypercache.resp.arguments import INT64_MAX
 from hypercache.slots import SLOTS, slot_of
+from hypercache.store._frozen_record import FROZEN_MIN_BYTES
 from hypercache.store.operation_log import encoded_command
 from hypercache.store.rdb_snapshot import large_entry
 from hypercache.values import measured, rdb, type_name_of, type_of
+from hypercache.values._pieces import untagged_pieces
 from hypercache.values._rdb_pieces import TYPES
 from hypercache.values._versions import LargeValue
 from hypercache.values.expiring_hashes import ExpiringHash
@@ -29,7 +32,7 @@ if COMPILED:
     from hypercache.core import _compiled
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Generator, Iterable, Iterator, Sequence
 
     from hypercache.store import Store
     from hypercache.store.rdb_snapshot import RdbSnapshot
@@ -51,6 +54,7 @@ COMMANDS: Final = "commands"
 
 _JSON_TYPE: Final = "ReJSON-RL"
 _REDIS_TYPES: Final = (bytes, List, Set, SortedSet, Hash, Stream)
+_NATIVE_TYPES: Final = (*_REDIS_TYPES, ExpiringHash)
 _IF_KNOWN: Final = b"if redis.REDIS_VERSION_NUM >= 0x070400 then redis.call('HPEXPIREAT', KEYS[1], unpack(ARGV)) end"
 """Does nothing on a server without that command. The command itself would abort the whole transaction there."""
 
@@ -82,6 +86,29 @@ def _split_stream(key: bytes, value: Any) -> tuple[Any, list[Sequence[bytes]]]:
         *((b"XADD", key, b"%d-%d" % entry, *row) for entry, row in entries),
         (b"XSETID", key, b"%d-%d" % value.last_id, b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", b"%d-%d" % deleted_id),
     ]
+
+
+def _is_portable(large: LargeValue) -> Generator[bytes, None, bool]:
+    """Return whether `_split_stream` would leave a value whole. Yield an empty piece after each node of a stream."""
+    for node in large.value.nodes if large.version.kind.values is Stream else ():
+        if not rdb.is_portable(node):
+            return False
+        yield b""
+    return True
+
+
+def _command_pieces(before: Sequence[bytes], size: int, pieces: Iterable[Piece], after: Sequence[bytes]) -> Iterator[Piece]:
+    """Yield a command in RESP. The argument between ``before`` and ``after`` has ``size`` bytes, and is given in pieces."""
+    head, tail = (b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments) for arguments in (before, after))
+    yield b"*%d\r\n%b$%d\r\n" % (len(before) + 1 + len(after), head, size)
+    yield from pieces
+    yield b"\r\n" + tail
+
+
+def _drained(pieces: deque[bytes]) -> Iterator[bytes]:
+    """Remove and yield the pieces, so that they are freed one by one."""
+    while pieces:
+        yield pieces.popleft()
 
 
 class RedisEncoder:
@@ -121,8 +148,8 @@ class RedisEncoder:
         if 0 not in flags:
             self._left_out.pop(store, None)
 
-    def changes(self, store: Store, keys: list[bytes]) -> Iterator[bytes]:
-        """Yield the commands for some changed keys."""
+    def changes(self, store: Store, keys: list[bytes]) -> Iterator[bytes | Iterator[Piece]]:
+        """Yield the commands for some changed keys. Those that send a large value are an iterator of pieces."""
         table: Any = store.table
         versions, left_out = self._versions[store.name], self._left_out[store.name]
         for start in range(0, len(keys), _STEP_KEYS_COUNT):
@@ -134,7 +161,8 @@ class RedisEncoder:
                 commands, others = _compiled.state_commands(table, step, DELTA_VALUE_MIN_BYTES)
                 yield commands
             for key in others:
-                yield b"".join(map(encoded_command, self._commands(store, key, known.get(key))))
+                found = self._commands(store, key, known.get(key))
+                yield b"".join(map(encoded_command, found)) if isinstance(found, list) else found
 
     def _entry(self, store: Store, row: Row) -> bytes | Iterator[Piece]:
         return self._large_entry(store, row) if type(row[1]) is LargeValue else self._whole_entry(store, row)
@@ -142,26 +170,27 @@ class RedisEncoder:
     def _large_entry(self, store: Store, row: Row) -> Iterator[Piece]:
         key, large, deadline, stamp = row
         kind = large.version.kind.values
-        is_native = kind is ExpiringHash or kind in _REDIS_TYPES
-        for node in large.value.nodes if kind is Stream and COMMANDS in self._options else ():
-            is_native = is_native and rdb.is_portable(node)
-            yield b""
-        if not is_native:
+        if kind not in _NATIVE_TYPES or (COMMANDS in self._options and not (yield from _is_portable(large))):
             # Only hashes, sets and sorted sets can have changed since the snapshot was taken.
             yield self._whole_entry(store, (key, large.value, deadline, stamp))
             return
         if store.name not in self._forgotten and key not in self._versions[store.name]:
             self._remember_large(store, key, deadline, stamp)
-        pieces = self._hash_pieces(store, key, large) if kind is ExpiringHash else encode_large(large)
-        yield from large_entry(key, deadline, pieces)
+        rest: list[bytes] = []
+        yield from large_entry(key, deadline, self._large_pieces(key, large, rest))
+        if rest:
+            self._after_snapshot[store.name] += rest
 
-    def _hash_pieces(self, store: Store, key: bytes, large: LargeValue) -> Iterator[Piece]:
-        """Yield a hash without its field TTLs, and queue the commands that set them."""
+    def _large_pieces(self, key: bytes, large: LargeValue, rest: list[bytes]) -> Iterator[Piece]:
+        """Yield the RDB encoding of a value without its field TTLs, and append the commands that set them to ``rest``."""
+        if large.version.kind.values is not ExpiringHash:
+            yield from encode_large(large)
+            return
         yield TYPES[Hash]
         yield rdb.encode_length(large.version.count)
         for rows in large.batches():
             commands = self._ttl_commands(key, zip(rows[::3], rows[2::3], strict=True))
-            self._after_snapshot[store.name] += map(encoded_command, commands)
+            rest += map(encoded_command, commands)
             del rows[2::3]
             yield encode_items(rows)
 
@@ -181,7 +210,7 @@ class RedisEncoder:
             self._after_snapshot[store.name] += map(encoded_command, rest)
         return rdb.file_entry(key, deadline, pieces)
 
-    def _commands(self, store: Store, key: bytes, known: tuple[int, int] | None) -> list[Sequence[bytes]]:
+    def _commands(self, store: Store, key: bytes, known: tuple[int, int] | None) -> list[Sequence[bytes]] | Iterator[Piece]:
         found = store.table.record(key)
         if found is None:
             return [(b"UNLINK", key)]
@@ -190,6 +219,9 @@ class RedisEncoder:
         if known is not None and commands is not None:
             if deadline != known[1]:
                 commands.append((b"PEXPIREAT", key, b"%d" % deadline) if deadline else (b"PERSIST", key))
+        elif measured(value) >= FROZEN_MIN_BYTES and type_of(value).values in _NATIVE_TYPES:
+            self._remember(store, key, value, deadline, stamp)
+            return self._large_commands(key, store.freeze_value(value), deadline, is_resent=known is not None)
         elif type(value) is bytes:
             commands = [(b"SET", key, value, b"PXAT", b"%d" % deadline) if deadline else (b"SET", key, value)]
         elif commands := self._restore(key, value, deadline):
@@ -200,6 +232,31 @@ class RedisEncoder:
             return [(b"UNLINK", key)]
         self._remember(store, key, value, deadline, stamp)
         return commands
+
+    def _large_commands(self, key: bytes, large: LargeValue, deadline: int, *, is_resent: bool) -> Iterator[Piece]:
+        """Yield the commands that send a whole value. The pieces are empty until the size of the value is known."""
+        if type(large.value) is bytes:
+            expiry = (b"PXAT", b"%d" % deadline) if deadline else ()
+            yield from _command_pieces((b"SET", key), len(large.value), untagged_pieces(large), expiry)
+            return
+        if not (yield from _is_portable(large)):
+            data = b"".join(map(encoded_command, self._restore(key, large.value, deadline)))
+            self.resent_bytes += len(data) if is_resent else 0
+            yield data
+            return
+        dump: deque[bytes] = deque()
+        rest: list[bytes] = []
+        checksum = size = 0
+        for piece in chain(self._large_pieces(key, large, rest), [rdb.VERSION.to_bytes(2, "little")]):
+            if piece:
+                dump.append(bytes(piece))
+                checksum, size = crc64(dump[-1], checksum), size + len(piece)
+            yield b""
+        dump.append(checksum.to_bytes(8, "little"))
+        size += len(dump[-1])
+        self.resent_bytes += size if is_resent else 0
+        yield from _command_pieces((b"RESTORE", key, b"%d" % deadline), size, _drained(dump), (b"REPLACE", b"ABSTTL"))
+        yield from rest
 
     def _restore(self, key: bytes, value: Any, deadline: int) -> list[Sequence[bytes]]:
         """Return the commands that send a whole value; none if it is left out."""

@@ -8,6 +8,7 @@ package uses a store's private attributes.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from itertools import compress
 from operator import attrgetter
@@ -21,6 +22,7 @@ from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, EVICTION_SAMPLES_COUNT, TOMBSTONE_TTL_SECONDS, TOMBSTONES_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import (
+    _frozen_record,
     _relocation,
     clock_correction,
     field_expiry,
@@ -43,6 +45,7 @@ from hypercache.store.replica import MS_SHIFT, Record
 from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import measured
+from hypercache.values._versions import LargeValue, frozen_value
 from hypercache.values.blobs import Blob
 from hypercache.values.overlays import StringOverlay
 from hypercache.values.registry import Opaque, encoded_for_digest, is_built_in, stored_form
@@ -199,6 +202,7 @@ class Store:
         "_due",
         "_events",
         "_expires_alone",
+        "_frozen_records",
         "_guard",
         "_histories",
         "_invalidated_tags",
@@ -288,6 +292,7 @@ class Store:
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
         self._rdb_snapshots: tuple[Callable[[], rdb_snapshot.RdbSnapshot | None], ...] = ()  # weak references
         self._snapshots = OpenSnapshots(self.table)
+        self._frozen_records: weakref.WeakValueDictionary[bytes, _frozen_record.FrozenRecord] = weakref.WeakValueDictionary()
         self._digests: dict[int, slot_ops.CachedDigest] = {}  # by slot
         self._joint_digests: dict[bytes, slot_ops.CachedDigest] = {}  # by slot set
         self._pinned: dict[bytes, int] = {}  # pin count per key
@@ -920,6 +925,14 @@ class Store:
         if self.table.copies:
             self._snapshots.add(frozen, reads_versions=reads_versions)
         return frozen
+
+    def freeze_value(self, stored: Any) -> LargeValue:
+        """Return a snapshot of one large value of this store. It ends with its last reference."""
+        large = frozen_value(stored)
+        self._snapshots.add_frozen(large)
+        return large
+
+    freeze_record = _frozen_record.freeze_record
 
     def share_snapshots_of(self, other: Store) -> None:
         """Protect the values in another store's snapshots from this store's writers, before some of them move here."""

@@ -140,7 +140,7 @@ class Table:
         self.stamp = origin  # the latest stamp issued or seen
         self.counts_uses = False  # whether LFU counters are updated in addition to the access time
         self.used_bytes = TABLE_BYTES  # approximate memory use of the records
-        self.copies = 0  # number of snapshots that share values with the table; always 0 in this implementation
+        self.copies = 0  # number of snapshots and frozen values that share values with the table. `freeze` shares none
         # Store state that compiled commands need, from `dirty` to `limit`. See `hypercache.store.Store`.
         self.dirty: dict[bytes, int] | None = None
         self.received: dict[bytes, int] | None = None
@@ -549,7 +549,7 @@ class Table:
             self.delete(key)
 
     def free_later(self, value: object) -> None:
-        """Have `release` free a large value that no record holds. Python frees it at once."""
+        """Take a reference to a large value that may be the last one. Only the compiled table frees it in steps."""
 
     def release(self, limit: int) -> bool:
         """Do one step of background freeing. Returns False if there is nothing to do. Python frees removed records at once."""

@@ -215,15 +215,16 @@ class LargeValue:
     """A large value as it was when a snapshot was taken.
 
     Attributes:
-        value: the stored object, without tags. A hash, set or sorted set may have changed since: read those with `batches`.
+        stored: the stored object, without tags. Without this reference, the table would begin to free its parts.
+        value: the same, for reading. A hash, set or sorted set may have changed since: read those with `batches`.
             For a stream it is a read-only copy.
         tags: the tag list.
         version: its type, size and number of elements.
     """
 
     def __init__(self, stored: Any, version: Version) -> None:
-        self._stored: Final = stored  # without a reference, the table would begin to free its parts
-        self.value: Final[Any] = version.frozen if isinstance(version, StreamVersion) else without_tags(stored)
+        self.stored: Final = without_tags(stored)
+        self.value: Final[Any] = version.frozen if isinstance(version, StreamVersion) else self.stored
         self.tags: Final[bytes] = stored.tags if type(stored) is Tagged else b""
         self.version: Final = version
 
@@ -239,14 +240,19 @@ def large_value(stored: Any, snapshot: object) -> LargeValue | None:
     """Return the value of a snapshot's row if it is large, or has been. Otherwise the caller must encode it at once."""
     value = without_tags(stored)
     if not hasattr(value, "versions"):
-        return unchanging(stored) if measured(value) > PIECE_BYTES else None
+        return LargeValue(stored, Version(value)) if measured(value) > PIECE_BYTES else None
     with _lock:
         return LargeValue(stored, _version(value, snapshot)) if value.versions or value.size > PIECE_BYTES else None
 
 
-def unchanging(stored: Any) -> LargeValue:
-    """Return a value that is not in a snapshot. The caller must stop reading it if it changes."""
-    return LargeValue(stored, _new_version(without_tags(stored)))
+def frozen_value(stored: Any) -> LargeValue:
+    """Return a value as a snapshot of its own. The caller must tell the writers (`hypercache.store._open_snapshots`)."""
+    value = without_tags(stored)
+    large = LargeValue(stored, _new_version(value))
+    if hasattr(value, "versions"):
+        with _lock:
+            _add_version(value, large, large.version)
+    return large
 
 
 def keep_versions(value: Any, snapshots: Iterable[object]) -> bool:
@@ -266,19 +272,22 @@ def shallow_copy(value: Any) -> Any:
 
 def _version(value: Any, snapshot: object) -> Version:
     """Return a snapshot's version of a value. If there is none, the value has not changed since the snapshot was taken."""
+    version: Version | None = (value.versions or {}).get(weakref.ref(snapshot))
+    return version or _add_version(value, snapshot, _new_version(value))
+
+
+def _add_version(value: Any, snapshot: object, version: Version) -> Version:
     if value.versions is None:
         value.versions = {}
-    version: Version | None = value.versions.get(weakref.ref(snapshot))
-    if version is None:
-        version = value.versions[weakref.ref(snapshot, value.versions.pop)] = (
-            StreamVersion(value) if type(value) is Stream else _new_version(value)
-        )
+    value.versions[weakref.ref(snapshot, value.versions.pop)] = version
     return version
 
 
 def _new_version(value: Any) -> Version:
     if isinstance(value, Hash):
         return FieldVersion(value)
-    if type(value) is Stream or not hasattr(value, "versions"):
+    if type(value) is Stream:
+        return StreamVersion(value)
+    if not hasattr(value, "versions"):
         return Version(value)
     return ScoreVersion(value) if type_of(value).values is SortedSet else IndexVersion(value)

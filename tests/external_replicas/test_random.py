@@ -11,6 +11,7 @@ from hypercache.cluster_state.commands import SetMemberState, SetWeight, proposa
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.state import MemberState
 from tests.external_replicas.simulated import FAR, assert_equal, following, has_no_lag
+from tests.harness.frozen import Encodings
 from tests.harness.simulated import SimulatedCluster
 
 GROUPS = range(8)
@@ -239,3 +240,11 @@ class Scenario:
 @pytest.mark.parametrize("seed", [2, 3])
 def test_replica_stays_equal_to_the_cluster(seed):
     Scenario(seed, has_faults=seed % 2 == 0).run()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [4, 5])
+def test_replica_stays_equal_while_large_values_are_encoded_in_steps(seed, monkeypatch):
+    encodings = Encodings(monkeypatch)
+    Scenario(seed, has_faults=seed % 2 == 0).run()
+    assert encodings.begun

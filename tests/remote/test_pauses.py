@@ -11,8 +11,6 @@ from hypercache.remote import _limits
 from hypercache.remote.source import copied_store
 from hypercache.remote.source.copied_store import CopiedStore
 from hypercache.remote.source.sender import Sender
-from hypercache.store import _encoded_ahead
-from hypercache.values import _versions
 from tests.harness.regions import LISTEN, regions
 from tests.remote.pairs import ask, catch_up, fields, pair, remote
 
@@ -90,14 +88,10 @@ def test_first_copy_of_an_unsharded_store_with_many_keys_has_small_steps(monkeyp
     assert standby.counts() == [2000]
 
 
-def test_forced_promotion_reports_half_a_transaction_while_large_values_are_encoded(monkeypatch) -> None:
+def test_forced_promotion_reports_half_a_transaction_while_slots_are_held_back(monkeypatch) -> None:
     """An unsharded store has a backlog with large values, and a transaction spans a held slot and a streaming one."""
     for module in (limits, copied_store):
         monkeypatch.setattr(module, "REMOTE_ATOMIC_BYTES", 20_000)
-    for module in (_encoded_ahead, _versions):
-        monkeypatch.setattr(module, "PIECE_BYTES", 1024)
-    for module in (_encoded_ahead, copied_store):
-        monkeypatch.setattr(module, "AHEAD_MIN_BYTES", 10_000)
     senders, cut = [], Sender._cut
     monkeypatch.setattr(Sender, "_cut", lambda sender, *args, **options: senders.append(sender) or cut(sender, *args, **options))
     source, standby = pair(1, 1, "cluster.sharding=off")
@@ -106,6 +100,8 @@ def test_forced_promotion_reports_half_a_transaction_while_large_values_are_enco
     sender = senders[-1]
     # As after a large value that was sent again in full, or while the link is busy.
     sender._next_cut_at = sender._clock.seconds() + 0.3
+    # As in the pause after a step of another store's copy.
+    sender._next_copy_at = sender._clock.seconds() + 1.0
     for key in ("{a}1", "{a}2"):
         ask(source, "RPUSH", key, *[bytes(1000)] * 60)
     source.wait(lambda: not sender._stores["default"].has_changes, 5.0, 0.001)

@@ -20,7 +20,7 @@ from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import Encoded, _pieces, _rdb_pieces, _versions, decoded, encoded, rdb, type_of
 from hypercache.values._pieces import encoded_pieces, is_plain_string
-from hypercache.values._versions import LargeValue, large_value, unchanging
+from hypercache.values._versions import LargeValue, large_value
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.rdb_modules import NO_CONVERTERS
 from hypercache.values.tags import pack_tags, with_tags, without_tags
@@ -325,7 +325,7 @@ def test_a_writer_copies_only_the_stream_nodes_that_it_changes() -> None:
 def test_a_writer_saves_only_the_pending_entries_that_it_changes(encode: Any) -> None:
     client = create("stream")
     store = client.session.store
-    expected, frozen = b"".join(encode(unchanging(store.get(b"k")))), store.freeze(reads_versions=True)
+    expected, frozen = b"".join(encode(store.freeze_value(store.get(b"k")))), store.freeze(reads_versions=True)
     for command in ("XACK k g 1-3", "XREADGROUP GROUP g c COUNT 1 STREAMS k 1-7", "XREADGROUP GROUP g d STREAMS k >"):
         client.run(*command.split())
     large = only_value(frozen)

@@ -29,7 +29,8 @@ cdef class QuorumSender:
 
     cdef bint is_ready(self, size_t size) except -1:
         """Return whether a message can be sent now, without overtaking queued keys."""
-        if self.feed.outbox.count or self.feed.refused or len(self.window.requests) >= GROUPS_IN_FLIGHT_MAX_COUNT:
+        feed = self.feed
+        if feed.outbox.count or feed.refused or feed.large or len(self.window.requests) >= GROUPS_IN_FLIGHT_MAX_COUNT:
             return False
         return size <= self.conn.max_payload[QUORUM_WRITE] and self.conn.can_request() and self.conn.outgoing.writable
 

@@ -770,7 +770,7 @@ cdef class Table:
         self.garbage.append(tree)
 
     def free_later(self, value not None):
-        """Have `release` free a large value that no record holds."""
+        """Take a reference to a large value that may be the last one. `release` frees the value in steps if it is."""
         self.lazy_free.append(value)
 
     def release(self, int limit):

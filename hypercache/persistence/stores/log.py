@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import COPIED, Change, Outbox
@@ -94,6 +95,7 @@ class StoreLog(Sink):
         self._changes = changes
         self._fsync = fsync
         self._clock = clock
+        self._encoder = EncodingQueue(clock)
         self._now_hlc = now_hlc
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
@@ -347,7 +349,11 @@ class StoreLog(Sink):
         batch = self._encode_changes(generation, levels, copies)
         if batch.is_slow:
             self._busy = True
-            self._journal.run(batch.take, self._framed)
+            frame = partial(self._journal.run, batch.take, self._framed)
+            if batch.frozen:
+                self._encoder.add((record for _, _, record in batch.frozen), frame)
+            else:
+                frame()
         elif batch.count:
             self._batch = batch.take()
         return True
@@ -580,7 +586,8 @@ def _add_changes(
             before = batch.size
             special = batch.put_changed(store, name, changes, acknowledged)
             if special is not None:
-                _add(batch, pending, name, *special, acknowledged)
+                # Encoding in steps delays the write, so the value needs the protection of a majority. No marker may precede it.
+                _add(batch, pending, name, *special, acknowledged, may_freeze=store.level == QUORUM and not levels)
             elif batch.size - before < PERSIST_BATCH_BYTES:
                 break
     for store, changed in levels.items():
@@ -589,7 +596,9 @@ def _add_changes(
             batch.levels(store.name.encode(), reached, store.stamp)
 
 
-def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps) -> None:
+def _add(
+    batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps, *, may_freeze: bool
+) -> None:
     store = pending.store
     record = store.record(key)
     if record is not None:
@@ -602,7 +611,10 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
         if change.follows > store.floor and change.stamp == stamp and record.size > PERSIST_DEADLINE_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
         elif not large or not _add_large(batch, pending, name, key, change, record, acknowledged.of(store.name, key)):
-            batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
+            if may_freeze and (frozen := store.freeze_record(key)) is not None:
+                batch.put_last(name, key, frozen)
+            else:
+                batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
         if large:
             acknowledged.record_sent(store.name, key, stamp, is_full_value=True)
         return

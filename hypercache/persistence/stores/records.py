@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.persistence.disk import Disk
     from hypercache.store import Store
+    from hypercache.store._frozen_record import FrozenRecord
     from hypercache.store._relocation import Move, Swap
     from hypercache.store.operation_log import Delta, LoggedOperation
     from hypercache.store.table import Frozen, Row
@@ -82,15 +83,19 @@ _LAYOUT: Final = ReplicateData.LAYOUT
 class Batch:
     """Builder for the frames of one batch."""
 
-    __slots__ = ("_pieces", "count", "is_slow", "size")
+    __slots__ = ("_pieces", "count", "frozen", "is_slow", "size")
 
     def __init__(self) -> None:
         self._pieces: list[Any] = []  # frames, or the functions that return those of `put_received`
         self.is_slow = False  # whether `take` has a large value to copy. Another thread may call it
+        self.frozen: list[tuple[bytes, bytes, FrozenRecord]] = []  # encode these before `take`
         self.count = self.size = 0  # number of records, and their size in bytes
 
     def take(self) -> bytes:
         """Return the frames and reset the builder."""
+        while self.frozen:
+            store, key, record = self.frozen.pop()
+            self.put(store, key, record.value, record.deadline, record.stamp)
         self.count = 0
         return self.take_frames()
 
@@ -107,6 +112,11 @@ class Batch:
             self._put_parts(set_message(store.decode(), key, value, ttl), stamp, vector)
         else:
             self._add(_SET, ttl, store, key, value, stamp)
+
+    def put_last(self, store: bytes, key: bytes, record: FrozenRecord) -> None:
+        """Add a record at the end of the batch, because the number of its frames is not known yet."""
+        self.frozen.append((store, key, record))
+        self.is_slow = True
 
     def put_received(self, store: bytes, key: bytes, data: bytes, deadline: int, stamp: int, *, is_string: bool) -> None:
         """Like `put`, for a large value from another node. Its frames are made only by `take`."""

@@ -14,7 +14,6 @@ from hypercache.remote.source.encoder import RecordEncoder
 from hypercache.remote.source.slots import QueriedSlots, SlotStates, large_last
 from hypercache.replication.sync.diff import keys_of
 from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
-from hypercache.store._encoded_ahead import AHEAD_MIN_BYTES, EncodedAhead
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
@@ -35,7 +34,6 @@ class Sent(msgspec.Struct):
     queried: QueriedSlots | None
     is_partial: bool
     copied: int = 0  # the slots whose copy it completes
-    ahead: dict[bytes, EncodedAhead] = {}  # kept, because a large value can make the standby stall and end the session
 
 
 class CopiedStore:
@@ -221,8 +219,6 @@ class CopiedStore:
         if store is not None and store.floor > self._sent_floor and slots.assigned:
             section.floor, sent.has_floor, self._sent_floor = stamp_bytes(store.floor), True, store.floor
         copies = may_copy and now >= self._copies_after and not (store is not None and store.settles)
-        if copies and self.encoder.step_ahead():
-            copies = False
         if copies:
             may_list = self._held_count < self._keys_max
             if slots.ready and (not self.is_whole or self._is_partial or slots.ready == slots.syncing or not may_list):
@@ -234,9 +230,6 @@ class CopiedStore:
         sent.is_partial = sent.is_partial or (self._is_partial and bool(slots.syncing))
         if store is not None and sent.keys:
             self.encoder.encode(store, sent.keys, section)
-            self.sent_bytes += sum(map(len, section.batches)) + sum(len(each.data) for each in section.large)
-        if (copies or section.large) and not self.encoder.is_encoding_ahead:
-            sent.ahead = self.encoder.take_ahead()
         return (section, sent) if sent.keys or sent.has_floor or sent.queried else None
 
     def _release(self, sent: Sent) -> None:
@@ -248,7 +241,6 @@ class CopiedStore:
         if is_atomic and store is not None:
             is_atomic = store.count_among(missing) <= REMOTE_ATOMIC_MISSING_COUNT
         keys: list[bytes] = []
-        large: list[bytes] = []
         is_split = False
         for slot in large_last(store, with_keys) if store is not None else ():
             assert store is not None
@@ -261,8 +253,6 @@ class CopiedStore:
                 key, _ = held.popitem()
                 keys.append(key)
                 key_size = self.encoder.size_of(store, key)
-                if key_size >= AHEAD_MIN_BYTES:
-                    large.append(key)
                 size, largest, self._held_count = size + key_size, max(largest, key_size), self._held_count - 1
             if held:
                 is_split = True
@@ -271,10 +261,6 @@ class CopiedStore:
             if size >= REMOTE_STEP_BYTES and not is_atomic:
                 break
         slots.put_off(flags_of(visited))
-        if store is not None and self.encoder.encode_ahead(store, large):
-            # The same keys are taken again once their values are encoded.
-            self._keep(reversed(keys))
-            return
         copied = flags_of(released)
         sent.keys += keys
         sent.since, sent.copied = self._syncing_since, sent.copied | copied
@@ -303,7 +289,6 @@ class CopiedStore:
             self._slots_changed()
         if sent.keys:
             self.encoder.forget(sent.keys)
-            self.encoder.restore_ahead(sent.ahead)
             self._requeued_slots |= sent.copied
             self._changed_at = min(sent.since, self._now() if self._changed_at is None else self._changed_at)
             self._keep(sent.keys)

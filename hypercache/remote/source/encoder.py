@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec.structs import replace
 
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_batches import encode_keys_batch
 from hypercache.limits import KIB
 from hypercache.remote.messages import LargeRecord, stamp_bytes
-from hypercache.store._encoded_ahead import EncodedAhead, is_slow_to_encode
+from hypercache.store._frozen_record import FrozenRecord, value_or_frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Sized
 
     from hypercache.remote.messages import Section
     from hypercache.store import Store
@@ -25,54 +27,18 @@ class RecordEncoder:
     """Knows which version of each large value of one store the standby gets, so that later changes can be deltas."""
 
     def __init__(self) -> None:
-        self._resent_bytes = 0
         self._versions: dict[bytes, int] = {}
-        self._ahead: dict[bytes, EncodedAhead] = {}  # the large values of the next step of a copy
-        self._unfinished: list[EncodedAhead] = []
-
-    @property
-    def is_encoding_ahead(self) -> bool:
-        """Whether `step_ahead` has work to do."""
-        return bool(self._unfinished)
-
-    def encode_ahead(self, store: Store, keys: Iterable[bytes]) -> bool:
-        """Begin to encode the keys that are slow to encode. Return True if the step of the copy must wait for that.
-
-        A step waits only once, although it may then have other keys. Otherwise it might never be sent.
-        """
-        if self._ahead:
-            return False
-        for key in keys:
-            if (record := store.record(key)) is not None and is_slow_to_encode(record):
-                self._ahead[key] = EncodedAhead(store, key, record)
-        self._unfinished = list(self._ahead.values())
-        return bool(self._ahead)
-
-    def step_ahead(self) -> bool:
-        """Do one step of encoding ahead. Return False if nothing is left to do."""
-        while self._unfinished and not self._unfinished[-1].step():
-            self._unfinished.pop()
-        return bool(self._unfinished)
-
-    def take_ahead(self) -> dict[bytes, EncodedAhead]:
-        """Remove and return the values that were encoded ahead."""
-        ahead, self._ahead, self._unfinished = self._ahead, {}, []
-        return ahead
-
-    def restore_ahead(self, ahead: dict[bytes, EncodedAhead]) -> None:
-        """Take back a result of `take_ahead`, because its keys must be sent again."""
-        self._ahead.update(ahead)
+        self._resent: list[Sized] = []
 
     def take_resent_bytes(self) -> int:
         """Return and reset the size of the values that were sent in full although the standby had an earlier version."""
-        size, self._resent_bytes = self._resent_bytes, 0
-        return size
+        values, self._resent = self._resent, []
+        return sum(map(len, values))
 
     def forget(self, keys: Collection[bytes] | None = None) -> None:
         """Send the next change of some keys, or of all, in full."""
         if keys is None:
             self._versions.clear()
-            self.take_ahead()
         for key in self._versions.keys() & keys if keys and self._versions else ():
             del self._versions[key]
 
@@ -81,7 +47,7 @@ class RecordEncoder:
         return len(key) + (0 if key in self._versions else store.table.size_of(key))
 
     def encode(self, store: Store, keys: list[bytes], section: Section) -> None:
-        """Add the records and deletions of some keys."""
+        """Add the records and deletions of some keys. A value that is slow to encode is a `FrozenRecord` until `complete`."""
         versions = self._versions
         known = {key: versions.pop(key) for key in versions.keys() & keys} if versions else {}
         change, start = Change(0, store.next_stamp(), store.floor), 0
@@ -102,7 +68,16 @@ class RecordEncoder:
             log.begin_at(key, stamp)
         if commands is not None and 2 * len(commands) < record.size:
             return LargeRecord(key, stamp_bytes(stamp), record.deadline, commands, base=stamp_bytes(base))
-        value = ((self._ahead[key].record() if key in self._ahead else None) or record).value
-        self._resent_bytes += len(value) if base else 0
-        data: Any = memoryview(value)
+        value = value_or_frozen(store, key, record)
+        if base:
+            self._resent.append(value)
+        data: Any = value if type(value) is FrozenRecord else memoryview(value)
         return LargeRecord(key, stamp_bytes(stamp), record.deadline, data, type(value) is not bytes)
+
+
+def complete(section: Section) -> int:
+    """Replace the frozen records of a section with their values. Return the size of its records."""
+    for index, each in enumerate(section.large):
+        if type(data := cast("object", each.data)) is FrozenRecord:
+            section.large[index] = replace(each, data=data.value)
+    return sum(map(len, section.batches)) + sum(len(each.data) for each in section.large)

@@ -19,6 +19,7 @@ from twisted.logger import Logger
 
 from hypercache import limits
 from hypercache.backoff import Backoff
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.cluster_state.remotes import covered_stores, needs_one_primary, store_identity
 from hypercache.errors import RemoteError
 from hypercache.remote import _limits
@@ -26,7 +27,9 @@ from hypercache.remote._buffers import Buffers
 from hypercache.remote.connection import ignore
 from hypercache.remote.messages import Receipt, Summary, Unit
 from hypercache.remote.source.copied_store import CopiedStore, Sent
+from hypercache.remote.source.encoder import complete
 from hypercache.resp.remotes import FULL, HELD, OFFLINE
+from hypercache.store._frozen_record import frozen_among
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator
@@ -49,11 +52,11 @@ _SILENT: Final = "the standby does not respond"
 class _InFlight(msgspec.Struct, eq=False):
     """A unit that the standby has not acknowledged, or whose predecessors it has not."""
 
-    size: int
     sections: dict[CopiedStore, Sent]
     cut_ms: int
     is_complete: bool  # whether the standby then has all writes before `cut_ms`
-    result: Deferred[Any]
+    size: int = 0
+    result: Deferred[Any] | None = None  # None until it is sent
     receipt: Receipt | None = None
 
     @property
@@ -96,6 +99,8 @@ class Sender:
         self._ended: Deferred[None] = Deferred()
         self._session = self._number = self._failures = 0
         self._in_flight: deque[_InFlight] = deque()
+        self._encoding: _InFlight | None = None  # the last unit that was cut, while its large values are encoded
+        self._encoder = EncodingQueue(self._clock, _limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
         self._in_flight_bytes = 0
         self._requeued_bytes = 0  # those that were in flight when the last session ended
         self._incarnation: Incarnation | None = None
@@ -165,6 +170,10 @@ class Sender:
     # Reports
 
     @property
+    def _unacknowledged(self) -> list[_InFlight]:
+        return [*self._in_flight] if self._encoding is None else [*self._in_flight, self._encoding]
+
+    @property
     def slot_count(self) -> int:
         """The number of this node's slots, summed over the stores."""
         return sum(each.slots.assigned.bit_count() for each in self._stores.values())
@@ -180,7 +189,7 @@ class Sender:
         elif self._error is not None and self._is_failing():
             summary.state, summary.reason = self._error.state, str(self._error)
         for name, store in self._stores.items():
-            if progress := store.progress([each.sections[store] for each in self._in_flight if store in each.sections]):
+            if progress := store.progress([each.sections[store] for each in self._unacknowledged if store in each.sections]):
                 summary.stores[name] = progress
         if self._incarnation is not None:
             summary.standby_losses, summary.is_void = self._incarnation.losses, self._is_void
@@ -239,7 +248,7 @@ class Sender:
     async def _run_session(self) -> None:
         self._session, self._number = next(self._sessions), 0
         channel = await self._connection.open(self.remote)
-        unit = replace(self._next_unit([]), checkpoint=self.remote.checkpoint, known=self._incarnation)
+        unit = replace(self._next_unit([], self._cluster.now_ms()), checkpoint=self.remote.checkpoint, known=self._incarnation)
         receipt = await self._connection.ask(self.remote, unit, _limits.REMOTE_DIAL_SECONDS, _SILENT)
         self._check_clock(unit.cut_ms, receipt)
         self._check_expiry()
@@ -285,11 +294,12 @@ class Sender:
     def _end_session(self, error: RemoteError | None = None) -> None:
         if self._channel is None:
             return
-        in_flight, self._channel = list(self._in_flight), None
+        in_flight, self._channel, self._encoding = self._unacknowledged, None, None
         self._in_flight.clear()
         self._requeued_bytes, self._in_flight_bytes = self._in_flight_bytes, 0
         for unit in in_flight:
-            unit.result.cancel()
+            if unit.result is not None:
+                unit.result.cancel()
             for store, sent in unit.sections.items():
                 store.requeue(sent)
         if error is not None and error.state == FULL:
@@ -355,7 +365,7 @@ class Sender:
             self._repair_at = now + _limits.REMOTE_REPAIR_SECONDS
             for each in stores:
                 each.slots.repair()
-        if channel.is_busy or now < self._next_cut_at:
+        if channel.is_busy or self._encoding is not None or now < self._next_cut_at:
             self._schedule(limits.FEED_INTERVAL_SECONDS)
         elif self._in_flight_bytes < _limits.REMOTE_WINDOW_BYTES and self._cluster.is_current:
             self._cut(now)
@@ -374,21 +384,28 @@ class Sender:
         sections, sent_by_store, has_copied = [], {}, False
         for each in stores:
             copies = may_copy and not has_copied and each.has_copying
-            size = each.sent_bytes
             if (copies or each.has_changes) and (cut := each.cut(may_copy=copies)):
                 sections.append(cut[0])
                 sent_by_store[each] = cut[1]
-                has_copied = has_copied or (copies and (cut[1].queried is not None or each.sent_bytes > size + limits.KIB))
-            has_copied = has_copied or (copies and each.encoder.is_encoding_ahead)
-        resent_bytes = sum(each.encoder.take_resent_bytes() for each in sent_by_store)
-        self._next_cut_at = now + resent_bytes / limits.FEED_RESEND_BYTES_PER_SECOND
+                size = sum(map(len, cut[0].batches)) + sum(len(large.data) for large in cut[0].large)
+                has_copied = has_copied or (copies and (cut[1].queried is not None or size > limits.KIB))
         if sections or self._is_idle():
-            self._send(sections, sent_by_store, is_complete=not any(each.slots.syncing for each in stores))
+            unit = _InFlight(sent_by_store, self._cluster.now_ms(), is_complete=not any(each.slots.syncing for each in stores))
+            if frozen := frozen_among(large.data for section in sections for large in section.large):
+                self._encoding = unit
+                self._encoder.add(frozen, partial(self._on_encoded, unit, sections))
+            else:
+                self._send(unit, sections)
             self._cluster.placement.dispatch_changes()
         if has_copied:
             self._pause_copying(now)
         if has_copied or (now < self._next_copy_at and any(each.has_copying for each in stores)):
             self._schedule_copying()
+
+    def _on_encoded(self, unit: _InFlight, sections: list[Section]) -> None:
+        if unit is self._encoding:
+            with self._ending_session_on_error():
+                self._send(unit, sections)
 
     def _pause_copying(self, began: float) -> None:
         """Leave most of the event loop's time to the clients, after work on a copy or a comparison."""
@@ -406,22 +423,28 @@ class Sender:
         """Send an empty unit. Its receipt shows that the link works, and that the standby's ring is the same."""
         channel = self._channel
         if channel is not None and not channel.is_busy and self._clock.seconds() >= self._sent_at + _limits.REMOTE_IDLE_SECONDS:
-            self._send([], {}, is_complete=False)
+            self._send(_InFlight({}, self._cluster.now_ms(), is_complete=False), [])
 
-    def _next_unit(self, sections: list[Section], *, is_partial: bool = False) -> Unit:
+    def _next_unit(self, sections: list[Section], cut_ms: int, *, is_partial: bool = False) -> Unit:
         self._number, self._sent_at = self._number + 1, self._clock.seconds()
-        remote, own_id, now_ms = self.remote, self._cluster.ring.own_id, self._cluster.now_ms()
+        remote, own_id = self.remote, self._cluster.ring.own_id
         return Unit(
-            remote.pair_id, remote.epoch, own_id, self._ring_version, self._session, self._number, now_ms, sections, is_partial
+            remote.pair_id, remote.epoch, own_id, self._ring_version, self._session, self._number, cut_ms, sections, is_partial
         )
 
-    def _send(self, sections: list[Section], sent: dict[CopiedStore, Sent], *, is_complete: bool) -> None:
+    def _send(self, in_flight: _InFlight, sections: list[Section]) -> None:
         assert self._channel is not None, "a session is running"
-        unit = self._next_unit(sections, is_partial=any(each.is_partial for each in sent.values()))
+        for store, section in zip(in_flight.sections, sections, strict=True):
+            store.sent_bytes += complete(section)
+        if resent_bytes := sum(each.encoder.take_resent_bytes() for each in in_flight.sections):
+            self._next_cut_at = self._clock.seconds() + resent_bytes / limits.FEED_RESEND_BYTES_PER_SECOND
+        unit = self._next_unit(sections, in_flight.cut_ms, is_partial=any(each.is_partial for each in in_flight.sections.values()))
         has_large = any(len(each.data) >= limits.MIB for section in sections for each in section.large)
         data = Buffers(unit) if has_large else msgspec.msgpack.encode(unit)
-        in_flight = _InFlight(len(data), sent, unit.cut_ms, is_complete, self._channel.request(data))
+        in_flight.size, in_flight.result = len(data), self._channel.request(data)
         self._in_flight.append(in_flight)
+        if in_flight is self._encoding:
+            self._encoding = None
         self._in_flight_bytes += len(data)
         in_flight.result.addCallbacks(partial(self._on_receipt, in_flight), self._on_failure)
 
@@ -454,7 +477,7 @@ class Sender:
             for store, sent in unit.sections.items():
                 if not store.acknowledge(sent, [each for each in receipt.findings if each.store == store.name]):
                     self._cluster.placement.dispatch_changes()
-                    for each in (unit, *self._in_flight):
+                    for each in (unit, *self._unacknowledged):
                         each.is_complete = False
             if has_findings:
                 self._pause_copying(began)
@@ -467,4 +490,4 @@ class Sender:
 
     def _is_refused(self) -> bool:
         """Return True if a standby that acknowledges empty units may still refuse records."""
-        return any(each.has_changes for each in self._stores.values()) or any(each.sections for each in self._in_flight)
+        return any(each.has_changes for each in self._stores.values()) or any(each.sections for each in self._unacknowledged)

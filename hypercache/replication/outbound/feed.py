@@ -11,8 +11,10 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.errors import FeedError
-from hypercache.limits import FEED_INTERVAL_SECONDS, FEED_RESEND_BYTES_PER_SECOND, TRANSFER_PART_BYTES
+from hypercache.limits import FEED_INTERVAL_SECONDS, FEED_RESEND_BYTES_PER_SECOND
+from hypercache.replication.outbound._large_change import LargeChange, sections_of
 from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_SECONDS, FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.failures import ending_on_error
 from hypercache.replication.outbound.followed_store import FollowedStore
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from hypercache.ring import View
     from hypercache.store import Store
     from hypercache.store.rdb_snapshot import RdbSnapshot
+    from hypercache.values._pieces import Piece
 
 _DETACH_MAX_COUNT: Final = 100_000
 """A second snapshot moves the rest of the first into memory, in one step. With more keys than this, it waits for its turn."""
@@ -49,8 +52,11 @@ class Encoder(Protocol):
     def after_snapshots(self) -> Iterator[tuple[str, bytes]]:
         """Yield what the snapshots could not express, as changes, each with its store."""
 
-    def changes(self, store: Store, keys: list[bytes]) -> Iterator[bytes]:
-        """Yield the changes that give the consumer the current state of some keys."""
+    def changes(self, store: Store, keys: list[bytes]) -> Iterator[bytes | Iterator[Piece]]:
+        """Yield the changes that give the consumer the current state of some keys.
+
+        The change of a large value is an iterator. It may be read after further commands, and each piece takes little time.
+        """
 
     def forget(self, store: str, slots: int) -> None:
         """Stop assuming that the consumer has what it was sent for a slot set."""
@@ -89,7 +95,8 @@ class OutboundFeed:
             for name in (*subscription.sharded, *subscription.whole)
         }
         self._snapshots: deque[tuple[int, RdbSnapshot]] | None = None  # None once they have ended
-        self._queue: deque[tuple[Event, float]] = deque()  # each with the time of its oldest change
+        self._queue: deque[tuple[Event | LargeChange, float]] = deque()  # each with the time of its oldest change
+        self._encodings = EncodingQueue(clock)
         self._queued_bytes = self._queued_keys = 0
         self._unconfirmed = 0  # the number of waits for a majority, during which nothing is sent
         self._changed_at: float | None = None  # of the oldest change that is in no unit
@@ -144,6 +151,9 @@ class OutboundFeed:
         self.error = self.error or reason
         self._stop_recording()
         self._snapshots = None
+        for event, _ in self._queue:
+            if isinstance(event, LargeChange):
+                event.cancel()
         self._queue.clear()
         if self._work_timer is not None:
             self._work_timer.cancel()
@@ -225,7 +235,7 @@ class OutboundFeed:
         """Turn all changes so far into a unit."""
         encoder, count, is_flushed = self._encoder, 0, False
         since = now if self._changed_at is None else self._changed_at
-        self._changed_at, encoder.resent_bytes = None, 0
+        self._changed_at = None
         for followed in busy:
             generation, keys, store = followed.generation, followed.take(now), followed.store
             if followed.generation != generation:
@@ -235,20 +245,38 @@ class OutboundFeed:
                 continue
             count += len(keys)
             for data in encoder.changes(store, keys):
-                self._add_section(followed.name, data, since)
+                if isinstance(data, bytes):
+                    self._count_queued(len(data))
+                    self._queue += [(each, since) for each in sections_of(followed.name, data)]
+                else:
+                    change = LargeChange(followed.name, data, self._clock.seconds, self.end)
+                    self._queue.append((change, since))
+                    self._encodings.add([change], partial(self._on_encoded, change))
             self._await_majority(followed.name)
         if count or is_flushed:
             generations = {name: each.generation for name, each in self._stores.items() if each.generation}
             self._queue.append((Commit(count, generations), since))
             self._queued_keys += count
-        self._next_cut_at = now + encoder.resent_bytes / FEED_RESEND_BYTES_PER_SECOND
+        self._pace_resent()
 
-    def _add_section(self, name: str, data: bytes, since: float) -> None:
+    def _on_encoded(self, change: LargeChange) -> None:
+        if not self.error:
+            with ending_on_error(self.end):
+                self._count_queued(sum(len(each.data) for each in change.sections))
+                change.is_queued = True
+                self._pace_resent()
+                self._deliver()
+
+    def _pace_resent(self) -> None:
+        """Delay the next unit after large values were sent again."""
+        size, self._encoder.resent_bytes = self._encoder.resent_bytes, 0
+        self._next_cut_at = max(self._next_cut_at, self._clock.seconds() + size / FEED_RESEND_BYTES_PER_SECOND)
+
+    def _count_queued(self, size: int) -> None:
         # One value may exceed the limit, or it could never be sent.
         if self._queued_bytes > self._buffer_bytes:
             raise FeedError(f"over {self._buffer_bytes} bytes of changes have waited at a node (resp.replica_buffer)")
-        self._queued_bytes += len(data)
-        self._queue += [(each, since) for each in _sections(name, data)]
+        self._queued_bytes += size
 
     def _await_majority(self, name: str) -> None:
         self._unconfirmed += self._placement.await_majority(name, partial(self._on_majority, name))
@@ -288,15 +316,26 @@ class OutboundFeed:
         if self._snapshots is not None:
             with ending_on_error(self.end):
                 self._answer_with(self._read_snapshots(self._snapshots), None)
-        elif self._queue:
+        elif self._has_next_event():
             events: list[Event] = []
             since, size = self._queue[0][1], 0
-            while self._queue and size < FEED_PAGE_BYTES:
-                events.append(event := self._queue.popleft()[0])
+            while size < FEED_PAGE_BYTES and self._has_next_event():
+                event = self._queue.popleft()[0]
+                assert not isinstance(event, LargeChange)
+                events.append(event)
                 size += len(event.data) if isinstance(event, Section) else 0
                 self._queued_keys -= event.key_count if isinstance(event, Commit) else 0
             self._queued_bytes -= size
             self._answer_with(events, since)
+
+    def _has_next_event(self) -> bool:
+        """Return whether the queue begins with an event. A large change there is first replaced by its sections, if it has them."""
+        if self._queue and isinstance(change := self._queue[0][0], LargeChange):
+            if not change.is_queued:
+                return False
+            since = self._queue.popleft()[1]
+            self._queue.extendleft((each, since) for each in reversed(change.sections))
+        return bool(self._queue)
 
     def _read_snapshots(self, snapshots: deque[tuple[int, RdbSnapshot]]) -> list[Event]:
         if snapshots:
@@ -308,7 +347,7 @@ class OutboundFeed:
         self._snapshots, now = None, self._clock.seconds()
         first: list[Event] = []
         for name, data in self._encoder.after_snapshots():
-            first += (*_sections(name, data), Commit(0))
+            first += (*sections_of(name, data), Commit(0))
             self._queued_bytes += len(data)
         self._queue.extendleft((each, now) for each in reversed(first))
         return [SnapshotEnd()]
@@ -330,7 +369,3 @@ class OutboundFeed:
             timer.cancel()
         if respond is not None:
             respond(page)
-
-
-def _sections(name: str, data: bytes) -> Iterator[Section]:
-    return (Section(name, data[start : start + TRANSFER_PART_BYTES]) for start in range(0, len(data), TRANSFER_PART_BYTES))

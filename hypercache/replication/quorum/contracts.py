@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.replication.quorum.model.views import SlotViews
+    from hypercache.store._frozen_record import FrozenRecord
     from hypercache.store.replica import Replay
     from hypercache.wire import Message
 
@@ -93,6 +94,10 @@ class QuorumNode(Protocol):
 
         ``sink`` is called once, asynchronously, with the response, or with None if the request fails.
         """
+        ...
+
+    def encode(self, records: Iterable[FrozenRecord], done: Callable[[], object]) -> None:
+        """Encode frozen records in steps, and then call ``done``."""
         ...
 
     def notify(self, node_id: int, message: Message) -> None:

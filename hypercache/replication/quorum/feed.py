@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from functools import partial
-from itertools import count
+from itertools import accumulate, count
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -15,9 +16,10 @@ from hypercache.changes.stamps import joined
 from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_FRAME_SPARE_BYTES, QUORUM_WINDOW_COUNT, TRANSFER_MAX_BYTES
 from hypercache.replication.quorum._limits import QUORUM_BATCH_COUNT, QUORUM_RETRY_SECONDS
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch
-from hypercache.replication.quorum.records import WRITTEN, PackedWrite, logged_operation
+from hypercache.replication.quorum.records import WRITTEN, PackedWrite, completed, logged_operation
 from hypercache.replication.send_window import SendWindow
 from hypercache.slots import slot_of
+from hypercache.store._frozen_record import FrozenRecord, frozen_among
 from hypercache.wire import Status
 from hypercache.wire.messages import QuorumRecord, QuorumWrite, QuorumWritten
 
@@ -47,6 +49,15 @@ class _Request(msgspec.Struct, frozen=True):
     size: int = 0  # only the number of messages is limited
 
 
+class _LargeWrite(msgspec.Struct):
+    """The changes of a slot that has a frozen record, until the replica has responded."""
+
+    view: int
+    changes: list[SentChange]
+    records: list[QuorumRecord]
+    later: dict[bytes, Change] = {}  # the slot's keys that were queued since
+
+
 class Primary(Protocol):
     """The part of `hypercache.replication.quorum.primary.QuorumPrimary` that a feed uses."""
 
@@ -65,6 +76,14 @@ class Primary(Protocol):
 
     def request(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
         """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
+        ...
+
+    def encode(self, records: Iterable[FrozenRecord], done: Callable[[], object]) -> None:
+        """Encode frozen records in steps, and then call ``done``."""
+        ...
+
+    def schedule_send(self) -> None:
+        """Send the queued messages at the end of this reactor iteration."""
         ...
 
     def acknowledged(self, node_id: int, changes: Iterable[SentChange]) -> None:
@@ -92,6 +111,7 @@ class QuorumFeed:
         retry_at: the earliest time of the next send, in seconds on the node's clock.
         window: the messages in flight, including those of the compiled core.
         refused: whether the replica has refused the last message, possibly because it is full.
+        large: by slot, the changes with a value that is encoded in steps. Only the other slots are sent until the response.
     """
 
     def __init__(self, node_id: int, primary: Primary, limit: int) -> None:
@@ -103,6 +123,7 @@ class QuorumFeed:
         self.window: SendWindow[Any] = SendWindow(QUORUM_WINDOW_COUNT)
         self._numbers = count()
         self.refused = False
+        self.large: dict[int, _LargeWrite] = {}
         self._acknowledged = AcknowledgedStamps()
 
     def add(self, slot: int, keys: Mapping[bytes, Change]) -> None:
@@ -112,12 +133,12 @@ class QuorumFeed:
 
     def send(self, now: float) -> None:
         """Send as much as the window and the retry delay allow."""
-        while self.outbox and self.window.is_open and now >= self.retry_at:
+        while self.outbox and self.window.is_open and now >= self.retry_at and len(self.large) < QUORUM_WINDOW_COUNT:
             self._send_next(now)
 
     def is_ready(self, now: float) -> bool:
         """Return True if a message can be sent now, without overtaking queued keys."""
-        return not (self.outbox or self.refused) and self.window.is_open and now >= self.retry_at
+        return not (self.outbox or self.refused or self.large) and self.window.is_open and now >= self.retry_at
 
     def send_packed(self, message: PackedWrite, epochs: Callable[[], Mapping[int, Epoch]], done: Callable[[bool], None]) -> None:
         """Send records that bypass the outbox. ``done`` gets whether the replica has stored them all.
@@ -166,20 +187,23 @@ class QuorumFeed:
             # Leftovers of a former epoch were never acknowledged. If sent during a takeover, they could win by their stamps.
             if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
                 continue
-            first, before = len(records), size
-            for key in keys:
-                change, record = self._delta_or_full(slot, key, epoch)
-                record_size = len(key) + len(record.value) + RECORD_BYTES
-                if first and size + record_size > 2 * QUORUM_BATCH_BYTES:
-                    # Send the preceding slots first, so that this one does not delay them.
-                    self._send(changes[:first], records[:first], now)
-                    changes, records, size, first = changes[first:], records[first:], size - before, 0
-                if records and size + record_size > _MESSAGE_MAX_BYTES:
-                    self._send(changes, records, now)
-                    changes, records, size = [], [], 0
-                size += record_size
-                changes.append(change)
-                records.append(record)
+            if slot in self.large:
+                self.large[slot].later.update(dict.fromkeys(keys, COPIED))
+                continue
+            found = [self._delta_or_full(slot, key, epoch) for key in keys]
+            new_changes, new_records = [change for change, _ in found], [record for _, record in found]
+            if frozen := frozen_among(each.value for each in new_records):
+                self.large[slot] = _LargeWrite(primary.view, new_changes, new_records)
+                primary.encode(frozen, partial(self._send_large, slot))
+                break
+            new_size = sum(map(_size_of, new_records))
+            if records and size + new_size > 2 * QUORUM_BATCH_BYTES:
+                # Send the preceding slots first, so that this one does not delay them.
+                self._send(changes, records, now)
+                changes, records, size = [], [], 0
+            changes += new_changes
+            records += new_records
+            size += new_size
             if not deleted and (size >= QUORUM_BATCH_BYTES or len(records) >= QUORUM_BATCH_COUNT):
                 break
         if records:
@@ -218,11 +242,41 @@ class QuorumFeed:
             acknowledged.forget("", key)
         return change, record
 
-    def _send(self, changes: list[SentChange], records: list[QuorumRecord], now: float) -> None:
-        message = QuorumWrite(self._primary.view, self._primary.store.name, tuple(records))
-        if not self._request(message, partial(self._on_response, changes)):
+    def _send_large(self, slot: int) -> None:
+        """Send a slot's changes, whose values are now encoded. After a change of the view, queue their keys again."""
+        primary, write = self._primary, self.large[slot]
+        # The encodings are not needed for a retry, which sends the current state.
+        records, write.records = write.records, []
+        if write.view == primary.view and primary.epoch_groups.is_in(slot, write.changes[0].epoch):
+            self._send(write.changes, list(map(completed, records)), primary.now(), partial(self._end_large, slot))
+        else:
+            self._requeue(write.changes)
+            self._end_large(slot)
+
+    def _end_large(self, slot: int) -> None:
+        if later := self.large.pop(slot).later:
+            self.add(slot, later)
+        self._primary.schedule_send()
+
+    def _send(
+        self, changes: list[SentChange], records: list[QuorumRecord], now: float, then: Callable[[], None] = lambda: None
+    ) -> None:
+        """Send records in one message, unless they exceed its limit. Call ``then`` when the last one has a response or fails."""
+        sizes = list(accumulate(map(_size_of, records)))
+        end = max(1, bisect_right(sizes, _MESSAGE_MAX_BYTES))
+        if end < len(records):
+            self._send(changes[:end], records[:end], now)
+            self._send(changes[end:], records[end:], now, then)
+            return
+
+        def on_response(response: Message | None) -> None:
+            then()
+            self._on_response(changes, response)
+
+        if not self._request(QuorumWrite(self._primary.view, self._primary.store.name, tuple(records)), on_response):
             self.retry_at = now + QUORUM_RETRY_SECONDS
             self._requeue(changes)
+            then()
 
     def _on_response(self, changes: list[SentChange], response: Message | None) -> None:
         primary = self._primary
@@ -248,3 +302,7 @@ class QuorumFeed:
             self._acknowledged.forget("", change.key)
             if self._primary.epoch_groups.is_in(change.slot, change.epoch):
                 self.add(change.slot, {change.key: COPIED})
+
+
+def _size_of(record: QuorumRecord) -> int:
+    return len(record.key) + len(record.value) + RECORD_BYTES

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.changes.dispatcher import Sink
 from hypercache.cluster_state.state import Level
 from hypercache.core import COMPILED
@@ -37,13 +39,14 @@ from hypercache.replication.quorum.model.pending_writes import is_majority
 from hypercache.replication.quorum.model.takeover import SETTLED
 from hypercache.replication.quorum.pause import HandoverPause
 from hypercache.replication.quorum.plans import replica_sets
-from hypercache.replication.quorum.records import WRITTEN, deletion_of, note_deadlines
+from hypercache.replication.quorum.records import WRITTEN, completed, deletion_of, note_deadlines
 from hypercache.replication.quorum.store import QuorumStore
+from hypercache.store._frozen_record import FrozenRecord, frozen_among
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, QuorumPull, QuorumRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -138,6 +141,7 @@ class QuorumStores(Sink):
         self._cut_off_since: float | None = None
         # Since when all nodes of the ring have been up and in sync; None if one is not.
         self._all_up_since: float | None = None
+        self._encoder = EncodingQueue(clock)
         self._send_scheduled = False
         self._watching = False
         self._ticking = PeriodicTask(self._tick, clock)
@@ -321,6 +325,10 @@ class QuorumStores(Sink):
             return False
         return True
 
+    def encode(self, records: Iterable[FrozenRecord], done: Callable[[], object]) -> None:
+        """Encode frozen records in steps, and then call ``done``."""
+        self._encoder.add(records, done)
+
     def notify(self, node_id: int, message: Message) -> None:
         """Send a one-way message, best effort."""
         link = self._link_to(node_id)
@@ -412,8 +420,19 @@ class QuorumStores(Sink):
         store = self.stores.get(message.store)
         if store is None:
             return _stale(f"there is no store {message.store} of level quorum")
-        response = _HANDLERS[name](store, node_id, message)
-        return self._durable(response) if name in _NEED_DURABILITY else response
+        answer = _HANDLERS[name](store, node_id, message)
+        if name == "pull":
+            return self._encoded(answer)
+        return self._durable(answer) if name in _NEED_DURABILITY else answer
+
+    def _encoded(self, response: QuorumRecords) -> Any:
+        """Delay a response until its large values are encoded."""
+        frozen = frozen_among(each.value for each in response.records)
+        if not frozen:
+            return response
+        later: Deferred[QuorumRecords] = Deferred()
+        self.encode(frozen, lambda: later.callback(replace(response, records=tuple(map(completed, response.records)))))
+        return later
 
     def _durable(self, response: Any) -> Any:
         """Delay a response until the data that it reports is on disk, if this node waits for the disk."""

@@ -23,7 +23,7 @@ from hypercache.replication.quorum.group_writer import GroupWriter
 from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.model.pending_writes import PendingWrites
 from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Pull, Refill, Serve, Settle
-from hypercache.replication.quorum.records import current_record, rewrite, stamp_of, stamp_of_change
+from hypercache.replication.quorum.records import current_record, rewrite, sendable_record, stamp_of, stamp_of_change
 from hypercache.replication.quorum.replica_sync import ReplicaSyncer
 from hypercache.replication.quorum.takeover_pull import TakeoverPuller
 from hypercache.slots import SLOTS, slot_of
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.model.takeover import Effect
     from hypercache.replication.quorum.model.views import Acting, SlotViews
     from hypercache.store import Store
+    from hypercache.store._frozen_record import FrozenRecord
     from hypercache.wire import Message
     from hypercache.wire.messages import QuorumRecord
 
@@ -116,6 +117,10 @@ class QuorumPrimary:
     def request(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
         """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
         return self._node.request(node_id, message, sink)
+
+    def encode(self, records: Iterable[FrozenRecord], done: Callable[[], object]) -> None:
+        """Encode frozen records in steps, and then call ``done``."""
+        self._node.encode(records, done)
 
     def schedule_send(self) -> None:
         """Send the queued messages at the end of this reactor iteration."""
@@ -340,7 +345,7 @@ class QuorumPrimary:
         """Return the key's current state for a feed, during `send`."""
         found = self._record_cache.get(key)
         if found is None:
-            record = current_record(self.store, key)
+            record = sendable_record(self.store, key)
             found = self._record_cache[key] = SentChange(slot, key, stamp_in(record), epoch), record
         return found
 

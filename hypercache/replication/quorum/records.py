@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
 from xxhash import xxh64_intdigest
 
 from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
@@ -12,6 +13,7 @@ from hypercache.core import COMPILED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES
 from hypercache.replication.quorum._limits import QUORUM_PULL_BYTES
 from hypercache.slots import SLOTS, slot_of
+from hypercache.store._frozen_record import FrozenRecord, value_or_frozen
 from hypercache.wire import Message, Status
 from hypercache.wire.kinds import length, rest, text, u32, u64
 from hypercache.wire.messages import KnownKey, QuorumRecord, QuorumWrite, QuorumWritten, SlotRecords
@@ -134,6 +136,20 @@ def current_record(store: Store, key: bytes) -> QuorumRecord:
     return entry(TOMBSTONE if stamp else NOTHING, key, stamp)
 
 
+def sendable_record(store: Store, key: bytes) -> QuorumRecord:
+    """Like `current_record`, but a value that is slow to encode is a `FrozenRecord` until `completed`."""
+    record = store.record(key)
+    if record is None:
+        return current_record(store, key)
+    return entry(RECORD, key, record.stamp, record.deadline, value_or_frozen(store, key, record))
+
+
+def completed(record: QuorumRecord) -> QuorumRecord:
+    """Replace the frozen record in a result of `sendable_record` with its value."""
+    value: Any = record.value
+    return replace(record, value=value.data) if type(value) is FrozenRecord else record
+
+
 def known_keys(store: Store, slots: Iterable[int]) -> list[KnownKey]:
     """Return the keys and stamps of some slots."""
     return [KnownKey(*halves(stamp_of(store, key)), key) for slot in slots for key in store.slot_keys(slot)]
@@ -147,7 +163,7 @@ def stamps_of(store: Store, keys: Iterable[bytes]) -> dict[bytes, int]:
 def serve_pull(
     store: Store, pull: QuorumPull, missing_keys: Callable[[LevelSlot, Mapping[bytes, int]], Iterable[bytes] | None]
 ) -> tuple[list[LevelSlot], tuple[QuorumRecord, ...]]:
-    """Return as many of a pull's slots as fit in one response, and their records.
+    """Return as many of a pull's slots as fit in one response, and their records (`sendable_record`).
 
     ``missing_keys`` is called with a slot and the requester's stamps in it. It returns the keys to send, or None to skip the slot.
     """
@@ -165,7 +181,7 @@ def serve_pull(
             continue
         slots.append(requested)
         for key in keys:
-            records.append(current_record(store, key))
+            records.append(sendable_record(store, key))
             size += len(key) + len(records[-1].value) + RECORD_BYTES
     return slots, tuple(records)
 

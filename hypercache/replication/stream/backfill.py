@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hypercache.store._encoded_ahead import EncodedAhead, EncodedRecord
-
 
 class Backfill:
     """A set of keys to send to a peer, each once.
@@ -19,31 +17,22 @@ class Backfill:
 
     Args:
         done: called once, with the number of records that the peer accepted and whether that was all of them.
-        ahead: the encoding of the first key, if it has a large value.
 
     Attributes:
         keys: the keys not sent yet.
         sent_bytes: the total size sent.
     """
 
-    __slots__ = ("_accepted", "_ahead", "_done", "_failed", "_in_flight", "keys", "sent_bytes", "store")
+    __slots__ = ("_accepted", "_done", "_failed", "_in_flight", "keys", "sent_bytes", "store")
 
-    def __init__(
-        self, store: str, keys: Iterable[bytes], done: Callable[[int, bool], None], ahead: EncodedAhead | None = None
-    ) -> None:
+    def __init__(self, store: str, keys: Iterable[bytes], done: Callable[[int, bool], None]) -> None:
         self.store = store
         self.keys = deque(keys)
         self.sent_bytes = 0
         self._done = done
-        self._ahead = ahead
         self._in_flight = 0
         self._accepted = 0
         self._failed = False
-
-    def take_encoded(self) -> EncodedRecord | None:
-        """Return the record of the key that is being sent, if it was encoded ahead and has not changed."""
-        ahead, self._ahead = self._ahead, None
-        return None if ahead is None else ahead.record()
 
     def sent(self, size: int) -> None:
         """Record that a request of ``size`` bytes was sent."""

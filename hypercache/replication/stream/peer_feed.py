@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
+from hypercache.changes.message_builder import FrozenPayload
 from hypercache.errors import RequestError
 from hypercache.net.streams.stream import FINISHED
 from hypercache.replication.stream._limits import REPLICATION_SLICE_COUNT
@@ -16,6 +18,7 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from hypercache.changes._encoding_queue import EncodingQueue
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.streams.stream import Stream
     from hypercache.replication.stream.feed import Feed
@@ -35,6 +38,7 @@ class PeerFeed:
         settled: called with the feed after each success response, which may have opened the window.
         now_ms: returns Unix milliseconds.
         withholds: returns whether the member must get no changes for now.
+        encoder: encodes large values in steps. Without one, they are encoded at once.
 
     Attributes:
         link: the link to the member; None while it is offline.
@@ -51,6 +55,7 @@ class PeerFeed:
         settled: Callable[[Feed], None],
         now_ms: Callable[[], int],
         withholds: Callable[[], bool] = lambda: False,
+        encoder: EncodingQueue | None = None,
     ) -> None:
         self.node_id = node_id
         self.feed = feed
@@ -61,6 +66,10 @@ class PeerFeed:
         self._settled = settled
         self._now_ms = now_ms
         self._withholds = withholds
+        self._encoder = encoder
+        # The batches of requests that wait for a large value to be encoded, or behind one. They count as in flight.
+        self._waiting_changes = self._waiting_background = 0
+        self._is_oversize_logged = False
         # None if there is no background traffic, or the link cannot open a stream.
         self._stream: Stream | None = None
         self._without_stream = False
@@ -120,7 +129,6 @@ class PeerFeed:
         """
         link, feed = self.link, self.feed
         assert link is not None
-        oversized_before = feed.oversized
         stream = self._stream_for(link) if feed.has_background else None
         more = False
         if isinstance(feed, UnitFeed) and feed.sends_units:
@@ -138,8 +146,6 @@ class PeerFeed:
             more = link.writable and (feed.can_send_changes or (feed.can_send_background and stream is None))
         if stream is not None:
             self._send_background(stream, link, stores, now_ms)
-        if feed.oversized and not oversized_before:
-            _log.warn("a record is too large for a frame to {address} and is not replicated", address=link.address)
         return more
 
     def _send_unit(
@@ -164,12 +170,38 @@ class PeerFeed:
         return is_direct and isinstance(feed, UnitFeed) and feed.is_steady and not self.is_withheld
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
+        """Send requests in order, each once its value is encoded."""
+        frozen = [each.record for each in payloads if type(each) is FrozenPayload]
+        if self._encoder is None or not (frozen or (stream is None and self._waiting_changes)):
+            self._put(link, first, payloads, stream)
+            return
+        self._waiting_changes += stream is None
+        self._waiting_background += stream is not None
+        self._encoder.add(frozen, partial(self._on_encoded, link, first, payloads, stream))
+
+    def _on_encoded(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None) -> None:
+        self._waiting_changes -= stream is None
+        self._waiting_background -= stream is not None
+        if link is self.link and (stream is None or stream is self._stream) and not self.is_withheld:
+            self._put(link, first, payloads, stream)
+        else:
+            for number in range(first, first + len(payloads)):
+                self._failed(number)
+        if stream is not None:
+            self._end_stream_if_done()
+            self._schedule_flush()
+
+    def _put(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None) -> None:
+        payloads = [each.payload if type(each) is FrozenPayload else each for each in payloads]
         try:
             link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.on_response, stream)
         except RequestError as error:
             for number in range(first, first + len(payloads)):
                 self._failed(number)
             _log.debug("cannot send to {address}: {reason}", address=link.address, reason=error)
+        if self.feed.oversized and not self._is_oversize_logged:
+            self._is_oversize_logged = True
+            _log.warn("a record is too large for a frame to {address} and is not replicated", address=link.address)
 
     def on_response(self, number: int, response: Message | RequestError) -> None:
         """Handle the response to a request, or its failure."""
@@ -192,13 +224,16 @@ class PeerFeed:
     def _send_background(self, stream: Stream, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> None:
         """Send until the stream is full. The stream resumes the producer when it can accept more."""
         feed = self.feed
-        while feed.can_send_background and not stream.full:
+        while feed.can_send_background and not (stream.full or self._waiting_background):
             number = link.factory.numbers.take(1)
             payload = feed.next_background(stores, now_ms, number, stream.stream_id)
             if payload is None:
                 break
             self._send_requests(link, number, [payload], stream)
-        if not feed.has_background:
+        self._end_stream_if_done()
+
+    def _end_stream_if_done(self) -> None:
+        if not (self.feed.has_background or self._waiting_background):
             self._end_stream()
 
     def _send_background_inline(self, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> bool:

@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change, KeyBatch, Outbox
@@ -157,6 +158,7 @@ class RingReplicator(Sink):
         # The members whose queued keys may be missing here because this node has dropped their slot.
         self._queued_before_drop: set[int] = set()
         self._retry: Any = None
+        self._encoder = EncodingQueue(clock)
         self.progress = Waiters(clock)
         self._active = False
         self._is_in_sync = False  # as of the last ring change
@@ -715,6 +717,7 @@ class RingReplicator(Sink):
             settled=settled,
             now_ms=self._now_ms,
             withholds=lambda: self.withholds(node_id),
+            encoder=self._encoder,
         )
 
     def _settled(self, node_id: int, feed: Feed) -> None:

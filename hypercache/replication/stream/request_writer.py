@@ -73,10 +73,7 @@ class RequestWriter:
         versions = self.versions
         # A backfill sends full values, because the peer's copy is known to differ.
         base_stamp = versions.of(store.name, key) if versions.stamps and backfill is None else 0
-        record = None if backfill is None else backfill.take_encoded()
-        framed = self.framer.change(
-            store, key, change, now_ms, self.number, stream=self.stream, trace=trace, base_stamp=base_stamp, record=record
-        )
+        framed = self.framer.change(store, key, change, now_ms, self.number, stream=self.stream, trace=trace, base_stamp=base_stamp)
         if framed is None:
             return
         self.write(store.name, key, framed, change, backfill, frames)

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes._relocation_codec import Side
-from hypercache.changes.message_builder import EncodedRequest
+from hypercache.changes.message_builder import EncodedRequest, FrozenPayload
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
 from hypercache.limits import UNIT_MAX_BYTES
@@ -259,7 +259,7 @@ class UnitFeed(Feed):
         unit.fragmented = {number for number in unit.fragmented if number in self.window.requests}
         while unit.requests and self.window.is_open:
             operation, _, payload = unit.requests[0]
-            is_fragmented = needs_fragments(payload, self.frame_bytes)
+            is_fragmented = needs_fragments(payload, self.frame_bytes) or type(payload) is FrozenPayload
             # Other frames overtake fragments, so the commit waits for them. The member reassembles only a few messages at a time.
             if unit.fragmented and (operation == UNIT or is_fragmented):
                 break

@@ -8,7 +8,6 @@ from hypercache.changes.record_codec import EVICTED, RECORD, RECORD_BYTES, TOMBS
 
 if TYPE_CHECKING:
     from collections import deque
-    from collections.abc import Callable
 
     from hypercache.changes.message_builder import RecordLike
     from hypercache.wire.messages import QuorumRecord
@@ -23,6 +22,10 @@ class PackedStore(Protocol):
         """Return the live record of a key."""
         ...
 
+    def freeze_record(self, key: bytes) -> object | None:
+        """Return the live record of a key if it is slow to encode."""
+        ...
+
     def tombstone(self, key: bytes) -> int:
         """Return the stamp of the key's deletion, or 0."""
         ...
@@ -32,9 +35,7 @@ class PackedStore(Protocol):
         ...
 
 
-def pack(
-    store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int, is_slow: Callable[[Any], bool] = lambda _: False
-) -> tuple[list[QuorumRecord], list[bytes], int]:
+def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -> tuple[list[QuorumRecord], list[bytes], int]:
     """Pop keys from the left until a message is full, and encode their records or tombstones.
 
     Args:
@@ -42,7 +43,6 @@ def pack(
         keys: the keys. Processed keys are removed.
         max_bytes: maximum number of keys to process.
         longest: maximum total size of the records, in bytes.
-        is_slow: whether a record is slow to encode. It is taken only as the first key, so that the caller can encode it ahead.
 
     Returns:
         The records, the keys that need a message of their own, and the records' total size in bytes.
@@ -53,13 +53,12 @@ def pack(
     records: list[QuorumRecord] = []
     large: list[bytes] = []
     size = 0
-    for index in range(min(max_bytes, len(keys))):
+    for _ in range(min(max_bytes, len(keys))):
         key = keys[0]
         record = store.record(key)
-        if record is not None and is_slow(record):
-            if not index:
-                large.append(keys.popleft())
-            break
+        if record is not None and record.size > longest and store.freeze_record(key) is not None:
+            large.append(keys.popleft())
+            continue
         if record is None:
             stamp, deadline, value = store.tombstone(key), 0, b""
             if not stamp:

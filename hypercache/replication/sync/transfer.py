@@ -12,7 +12,6 @@ from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync.record_packer import pack
 from hypercache.slots import BRACE
-from hypercache.store._encoded_ahead import EncodedAhead, is_slow_to_encode
 from hypercache.wire import Status
 from hypercache.wire.messages import ReplicateResponse, SlotRecords
 
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from hypercache.errors import RequestError
     from hypercache.net.peers.factory import PeerLink
     from hypercache.replication.sync.anti_entropy import AntiEntropy
-    from hypercache.store import Store
     from hypercache.wire import Message
 
 _FIXED_BYTES: Final = 512
@@ -87,7 +85,6 @@ class RecordTransfer:
         self._sent: Sequence[bytes] = ()
         self._in_feed = 0
         self._queued = False
-        self._ahead: EncodedAhead | None = None  # of the first key
         self._advance()
 
     def _advance(self) -> None:
@@ -114,30 +111,14 @@ class RecordTransfer:
         if link is None or store is None or replicator.withholds(self._node_id) or replicator.is_half_written(store, upcoming):
             self._finish(complete=False)
             return 0
-        if self._send_large(store):
-            self._advance()
-            return ANTI_ENTROPY_SLICE_COUNT
         max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
-        is_slow = (lambda _: False) if self._urgent else is_slow_to_encode
-        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes, is_slow)
+        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes)
         if large:
             self._backfill(large)
         if records and not self._over:
             self._send_batch(link, SlotRecords(self._store, tuple(records)), size)
         self._advance()
         return len(records)
-
-    def _send_large(self, store: Store) -> bool:
-        """If the first key is slow to encode and no client waits for it, do one step of that, and send it after the last."""
-        if self._ahead is None:
-            record = None if self._urgent else store.record(self._keys[0])
-            if record is None or not is_slow_to_encode(record):
-                return False
-            self._ahead = EncodedAhead(store, self._keys[0], record)
-        if not self._ahead.step():
-            ahead, self._ahead = self._ahead, None
-            self._backfill([self._keys.popleft()], ahead)
-        return True
 
     def _send_batch(self, link: PeerLink, message: SlotRecords, size: int) -> None:
         try:
@@ -160,7 +141,7 @@ class RecordTransfer:
                 self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, [*sent, *self._keys, *self._untagged])
             self._finish(complete=False)
 
-    def _backfill(self, keys: list[bytes], ahead: EncodedAhead | None = None) -> None:
+    def _backfill(self, keys: list[bytes]) -> None:
         def sent(count: int, complete: bool) -> None:
             self._in_feed -= len(keys)
             self._accepted += count
@@ -171,13 +152,13 @@ class RecordTransfer:
                 self._finish(complete=False)
 
         self._in_feed += len(keys)
-        backfill = Backfill(self._store, keys, sent, ahead)
+        backfill = Backfill(self._store, keys, sent)
         if not self._anti_entropy.replicator.add_backfill(self._node_id, backfill):
             self._finish(complete=False)
 
     def _finish(self, *, complete: bool) -> None:
         if not self._over:
-            self._over, self._ahead = True, None
+            self._over = True
             self._keys.clear()
             self._untagged.clear()
             # These records may be ahead of the live changes. The next unit brings all keys to the same point in time.

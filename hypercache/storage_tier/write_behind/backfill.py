@@ -31,6 +31,7 @@ from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind._limits import STORAGE_COMPARED_COUNT, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_FILLING_SHARE
 from hypercache.storage_tier.write_behind.eviction_guard import StoreBacking
+from hypercache.store._frozen_record import value_or_frozen
 from hypercache.store.replica import is_same_write
 
 if TYPE_CHECKING:
@@ -350,7 +351,7 @@ def _record_of(store: Store, key: bytes) -> StoredRecord | None:
     """Return the local record or tombstone of a key, or None if there is neither or the key was evicted."""
     record = store.record(key)
     if record is not None:
-        return StoredRecord(store.name, key, record.value, record.deadline, record.stamp)
+        return StoredRecord(store.name, key, value_or_frozen(store, key, record), record.deadline, record.stamp)
     stamp = store.tombstone(key)
     return StoredRecord(store.name, key, None, 0, stamp) if stamp and not store.is_evicted(key) else None
 

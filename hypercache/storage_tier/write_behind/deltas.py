@@ -19,6 +19,7 @@ from hypercache.storage_tier.write_behind._limits import (
     STORAGE_LONG_PER_SECOND_BYTES,
 )
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
+from hypercache.store._frozen_record import value_or_frozen
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -142,4 +143,4 @@ class LargeValues:
 
 
 def _full_record(store: Store, key: bytes, record: Record) -> StoredRecord:
-    return StoredRecord(store.name, key, record.value, record.deadline, record.stamp)
+    return StoredRecord(store.name, key, value_or_frozen(store, key, record), record.deadline, record.stamp)

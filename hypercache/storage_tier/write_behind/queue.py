@@ -20,6 +20,7 @@ from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.storage_tier._limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
 from hypercache.storage_tier.backends.lmdb_file import open_environment
 from hypercache.storage_tier.records import STAMP_BYTES, StoredRecord, head_of, stamp_bytes, unpack
+from hypercache.store._frozen_record import FrozenRecord
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -49,6 +50,7 @@ class QueuedChange(msgspec.Struct, frozen=True, gc=False):
 
     number: int  # increasing sequence number; 0 until the change is queued
     # The key's record. For a floor, a keyless record with the floor as its stamp. For a delta, the value is RESP commands.
+    # Until the change is on disk, a `FrozenRecord` may take the place of the value.
     record: StoredRecord
     kind: Kind = Kind.FULL
     follows: int = 0  # for a delta, the stamp of the previous version
@@ -183,7 +185,8 @@ def _encode(queued: QueuedChange) -> bytes:
     store = record.store.encode()
     lengths = _LENGTHS.pack(queued.kind, len(store), len(record.key))
     follows = stamp_bytes(queued.follows) if queued.kind is Kind.DELTA else b""
-    return b"".join((lengths, store, record.key, follows, head_of(record), record.value or b""))
+    value: Any = record.value or b""
+    return b"".join((lengths, store, record.key, follows, head_of(record), value.data if type(value) is FrozenRecord else value))
 
 
 def _decode(name: bytes, data: bytes) -> QueuedChange:

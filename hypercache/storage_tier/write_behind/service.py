@@ -23,6 +23,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.errors import BackendUnavailableError, BusyError
 from hypercache.limits import STORAGE_RETRY_SECONDS
@@ -41,6 +42,7 @@ from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange, Queue
 from hypercache.storage_tier.write_behind.queue_index import QueueIndex
 from hypercache.storage_tier.write_behind.rejected import RejectedChanges
 from hypercache.storage_tier.write_behind.sender import Sender
+from hypercache.store._frozen_record import frozen_among
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -126,6 +128,7 @@ class WriteBehind(Sink):
         self._buffered: dict[Name, QueuedChange] = {}
         self._deltas: dict[Name, QueuedChange] = {}
         self._commit_waiters: list[Done] = []
+        self._encoder = EncodingQueue(clock)
         self._committing = False
         self._running_commit_waiters: list[Done] = []
         self._running_commit: list[QueuedChange] = []
@@ -429,11 +432,18 @@ class WriteBehind(Sink):
         self._end_unit([queued.name for queued in added if queued.kind > Kind.FLOOR] if len(added) > 1 else ())
         dropped, index.dropped = index.dropped, []
         self._committing, self._running_commit_waiters, self._commit_waiters = True, self._commit_waiters, []
-        self._running_commit = added
-        self.disk_watch.began()
+        self._running_commit, number = added, index.number
         # A commit without changes would not reach the disk.
         work = self._file.probe if self._is_probe_due and not (added or dropped) else partial(self._file.change, added, dropped)
-        self._run(work).addBoth(self._committed, buffered, deltas, dropped, index.number)
+
+        def write() -> None:
+            self.disk_watch.began()
+            self._run(work).addBoth(self._committed, buffered, deltas, dropped, number)
+
+        if frozen := frozen_among(queued.record.value for queued in added):
+            self._encoder.add(frozen, write)
+        else:
+            write()
 
     def _end_unit(self, held: Iterable[Name]) -> None:
         """Let a unit end here, unless it would lack large values. ``held`` are those that transactions may just have changed."""

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange, QueueFile
+from hypercache.store._frozen_record import FrozenRecord
+from hypercache.values import Encoded
 
 if TYPE_CHECKING:
     import random
@@ -13,6 +17,12 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
 _JOB_MAX_SECONDS: Final = 0.002
+
+
+def _as_read(queued: QueuedChange) -> QueuedChange:
+    """Return a change as it would be read from a file."""
+    value: Any = queued.record.value
+    return replace(queued, record=replace(queued.record, value=Encoded(value.data))) if type(value) is FrozenRecord else queued
 
 
 class MemoryQueueFile(QueueFile):
@@ -29,7 +39,7 @@ class MemoryQueueFile(QueueFile):
         """Add and delete changes."""
         for number in dropped:
             self.entries.pop(number, None)
-        self.entries.update((each.number, each) for each in added)
+        self.entries.update((each.number, _as_read(each)) for each in added)
 
     def probe(self) -> None:
         """Do nothing."""

@@ -10,7 +10,8 @@ import pytest
 from hypercache.errors import BackendUnavailableError
 from hypercache.raft_stores.applier import Applier
 from hypercache.storage_tier.write_behind._limits import STORAGE_LONG_MIN_SECONDS
-from hypercache.values import decoded, encoded
+from hypercache.values import Encoded, decoded, encoded
+from tests.harness.frozen import Encodings
 from tests.json_documents.clients import JSONClient
 from tests.storage_tier.nodes import COMMANDS, NOW_MS, Node, StorageNode, ThreadlessReactor
 from tests.storage_tier.write_behind.test_service import reactor, start, wait_for
@@ -259,3 +260,14 @@ def test_delta_base_stays_queued_even_if_delivered_meanwhile(start: Callable[...
     node.kill()
     node = start(storage)
     assert held_by(node) == expected
+
+
+def test_a_value_that_is_encoded_in_steps_keeps_its_type_in_the_queue_file(
+    start: Callable[..., Node], reactor: ThreadlessReactor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    encodings, storage = Encodings(monkeypatch), StorageNode(reactor)
+    node = start(storage)
+    wait_for(node, run(node, "rpush", "list", *range(LONG)))
+    node.level()
+    assert (type(kept_by(storage)), kept_by(storage)) == (Encoded, held_by(node))
+    assert (encodings.begun, encodings.at_once) == (1, [])
