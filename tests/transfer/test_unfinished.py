@@ -68,6 +68,15 @@ def test_keys_expire_after_a_failed_import_and_a_flush(port, file):
     wait_until(lambda: b"hypercache-import" not in run(port, "HYPERCACHE.STORE LIST"))
 
 
+@pytest.mark.parametrize("file", ["aof"], indirect=True)
+@pytest.mark.parametrize("command", ["backup", "export"])
+def test_checkpoint_is_not_saved(port, file, tmp_path, command):
+    fail_with_oom(port, file)
+    hypercache(port, command, tmp_path / "saved")
+    assert b"hypercache-import" in run(port, "HYPERCACHE.STORE LIST")
+    assert b"checkpoints" not in (tmp_path / "saved").read_bytes()
+
+
 def test_failed_import_starts_again(port, file):
     fail_with_oom(port, file)
     assert hypercache(port, "import", file)["notes"][0].startswith("started again")

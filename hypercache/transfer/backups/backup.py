@@ -13,8 +13,8 @@ from hypercache.transfer.backups.inventory import (
     METADATA_ENTRIES,
     all_stores,
     mapped_databases,
-    named_stores,
     plugin_metadata,
+    saved_stores,
     selected,
     store_definition,
     store_info,
@@ -54,7 +54,7 @@ def backup(
 def _backup(
     source: Connection, path: Location, report: Report, reconnect: Callable[[], Connection] | None, *, replaces: bool
 ) -> None:
-    named = named_stores(source)
+    named = saved_stores(source)
     try:
         mapped = mapped_databases(source, named)
         total = sum(selected(source, store).call("DBSIZE") for store in all_stores(source, named, mapped))

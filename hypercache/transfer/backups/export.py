@@ -13,8 +13,8 @@ from hypercache.transfer._libraries import EVERY_SERVER, Dialect, redis_dialect,
 from hypercache.transfer.backups._older_file import require_replaceable
 from hypercache.transfer.backups.inventory import (
     mapped_databases,
-    named_stores,
     plugin_metadata,
+    saved_stores,
     selected,
     write_libraries,
 )
@@ -98,7 +98,7 @@ def export(
 def _export(
     source: Connection, path: Location, report: Report, converters: Converters, version: int, server: str, *, replaces: bool
 ) -> None:
-    named = named_stores(source)
+    named = saved_stores(source)
     mapped = mapped_databases(source, named)
     others = [*(name for name in named if name not in mapped.values()), *map(numbered_store, mapped)]
     stores: list[int | str] = [*databases_of(source), *others]

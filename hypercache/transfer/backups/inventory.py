@@ -9,6 +9,7 @@ from hypercache.errors import TransferError
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer._libraries import Dialect, LibraryCheck, library_name
 from hypercache.transfer.backups.snapshot import store_name
+from hypercache.transfer.checkpoint import CHECKPOINT_STORE
 from hypercache.transfer.connection import ReplyError
 from hypercache.transfer.loader import databases_of
 from hypercache.transfer.rdb_file import (
@@ -29,6 +30,11 @@ def named_stores(server: Connection) -> list[str]:
     """Return the names of the stores that have a definition."""
     names = [name.decode() for name in server.call("HYPERCACHE.STORE", "LIST")]
     return [name for name in names if not NUMBERED_STORE.fullmatch(name)]
+
+
+def saved_stores(server: Connection) -> list[str]:
+    """Return the `named_stores` that belong in a file. An import's checkpoint applies only to its cluster, which may drop it."""
+    return [name for name in named_stores(server) if name != CHECKPOINT_STORE]
 
 
 def mapped_databases(server: Connection, named: list[str]) -> dict[int, str]:
