@@ -25,6 +25,7 @@ class CheckedLibraries:
     Attributes:
         codes: the code of the libraries that passed the last check, by name.
         errors: why each of the others is left out.
+        known: the libraries of the latest check.
         checking_since: when the running check began; None if there is none.
     """
 
@@ -36,16 +37,16 @@ class CheckedLibraries:
         self._now = now
         self._reactor = reactor
         self._replica = replica
-        self._known: Mapping[str, Library] | None = None
+        self.known: Mapping[str, Library] | None = None
 
     def update(self, libraries: Mapping[str, Library], on_checked: Callable[[], None]) -> None:
         """Check the libraries if they have been replaced, and call ``on_checked`` with the new `codes` in place.
 
         During a check this does nothing, so call it periodically.
         """
-        if libraries is self._known or self.checking_since is not None:
+        if libraries is self.known or self.checking_since is not None:
             return
-        self._known, self.checking_since = libraries, self._now()
+        self.known, self.checking_since = libraries, self._now()
         codes = {name: each.code for name, each in libraries.items()}
         if codes and (reactor := self._reactor) is not None:
             reactor.callInThread(lambda: reactor.callFromThread(self._finish, codes, self._errors_of(codes), on_checked))

@@ -130,13 +130,20 @@ class Replica(OutputProducer):
         since = {"online": None, "snapshot": self._began_at, "disconnected": self._heard_at}[state]
         times = [
             each
-            for each in (since, stream.pending_since, subscriber.pending_since, self._libraries.checking_since)
+            for each in (since, stream.pending_since, subscriber.pending_since, self._libraries_pending_since())
             if each is not None
         ]
         lag_ms = max(1, int((self._now() - min(times)) * 1000)) if times else 0
         lags = math.ceil(lag_ms / 1000), stream.lag_bytes, lag_ms
         keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._libraries.errors)
         return ExternalReplicaReport(*self.address, state, stream.acknowledged, *lags, *keys, full_copies)
+
+    def _libraries_pending_since(self) -> float | None:
+        """Return when the running check began, or the present if the next tick has libraries to check or to send."""
+        libraries = self._libraries
+        if libraries.checking_since is not None or not self.handshake.has_functions:
+            return libraries.checking_since
+        return None if libraries.known is self._source.libraries and libraries.codes is self._sent_libraries else self._now()
 
     # The connection
 

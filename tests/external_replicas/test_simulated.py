@@ -135,6 +135,9 @@ def test_trial_loads_run_in_a_thread_while_the_node_and_the_stream_continue(monk
     assert (len(threads), list(replica.libraries)) == (1, [b"a"])
     assert report(cluster).lag_ms >= 400
     threads.pop()()
+    while list(replica.libraries) == [b"a"]:
+        assert report(cluster).lag
+        cluster.run(0.001)
     cluster.wait(lambda: list(replica.libraries) == [b"a", b"b"])
     assert replica.full_copies == 1
 
