@@ -126,6 +126,15 @@ def _ring(state: ControlState, level: int) -> tuple[object, ...]:
     return state.ring, state.plan, state.longest_list(), members, quorum, boots
 
 
+def may_change_ring(command: Command) -> bool:
+    """Return False if a command never changes ``ring_version``."""
+    return not isinstance(command, _RING_NEUTRAL)
+
+
+_RING_NEUTRAL: Final = (
+    *(ChangeUsers, SetUser, DropUser, ChangeLibraries, ChangeMetadata, FlushMetadata),
+    *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings),
+)
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
     AddMember: members.add,
     FoundCluster: members.found,

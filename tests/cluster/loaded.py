@@ -97,4 +97,5 @@ def assert_serve(nodes: list[Node], keys: list[bytes], levels: tuple[str, ...] =
     """Every key of every store takes a write through every node within one second."""
     replies = {(node.number, level, key): send(node, level, "SET", key, 0) for node in nodes for level in levels for key in keys}
     nodes[0].net.run(1)
-    assert {where: reply for where, reply in replies.items() if reply != [b"OK"]} == {}
+    failed = {where: reply for where, reply in replies.items() if reply != [b"OK"]}
+    assert not failed, failed

@@ -142,7 +142,7 @@ def test_a_failover_that_needs_the_vote_of_a_sick_node_says_so(net: Network, fau
     sick = nodes[1]
     break_disk(sick, fault, "raft")
     nodes.pop().kill()
-    net.run(7)
+    net.run(10)
     assert findings(nodes)[0].startswith(
         f"critical: raft stores, failovers and other changes of the cluster wait for the disk of node n2 ({sick.identity.node_id})"
     )
@@ -150,6 +150,27 @@ def test_a_failover_that_needs_the_vote_of_a_sick_node_says_so(net: Network, fau
     break_disk(sick, "", "raft")
     net.run(10)
     assert_serve(nodes, keys)
+
+
+def test_one_long_fsync_on_all_voters_fails_no_write(net: Network) -> None:
+    (node,), _ = start(net, 1, levels=("raft",))
+    break_disk(node, "hung", "raft")
+    replies = []
+    for _ in range(8):
+        replies.append(send(node, "raft", "SET", "key", 1))
+        net.run(0.5)
+    break_disk(node, "", "raft")
+    net.run(0.5)
+    assert replies == [[b"OK"]] * 8
+
+
+def test_a_change_that_cannot_be_committed_does_not_end_the_reads_of_quorum_stores(net: Network) -> None:
+    nodes, keys = start(net)
+    for node in nodes:
+        break_disk(node, "full", "raft")
+    send(nodes[1], "default", "ACL", "SETUSER", "someone")
+    net.run(8)
+    assert {ask(node, level, "GET", key) for node in nodes for level in LEVELS for key in keys} == {b"0"}
 
 
 def test_a_node_that_cannot_follow_the_log_stops_serving_before_its_successor_begins(net: Network) -> None:

@@ -40,6 +40,9 @@ _VALID_SECONDS: Final = 2.0
 _INQUIRY_SECONDS: Final = 0.5
 """After a node has reported a sick disk, the others have this long to test their own and to report them."""
 
+_BLOCKED_SECONDS: Final = 3.0
+"""Writes to raft stores wait so long for a blocked log before they are refused, so that one long fsync fails none."""
+
 _RESIGN_RETRY_SECONDS: Final = 5.0
 _BEHIND_SECONDS: Final = 1.0
 """A node with a sick disk holds its slots if it has not reached the end of the log for this long. Its successor waits longer
@@ -83,6 +86,7 @@ class DiskMonitor:
         self._faults = ""
         self._is_quiet = True  # whether the last `tick` knew of no fault
         self._resigned_at = -inf
+        self._blocked_since = inf  # since when too few voters can write
         self._read_at = inf  # when the last successful read of the log began; infinity while the disks work
         self._is_reading = self._has_doubted = False
 
@@ -119,6 +123,11 @@ class DiskMonitor:
     def stays_out_of_sync(self) -> bool:
         """Return whether this node must not take its slots back yet."""
         return bool(self._faults) and not is_needed(self._control.state, self._ring.committed.table.orders, self._own_id)
+
+    @property
+    def is_log_blocked(self) -> bool:
+        """Whether too many voters cannot write for an entry to be committed."""
+        return self._blocked_since < inf
 
     def _is_confirmed_sick(self, node_id: int) -> bool:
         return node_id in self._known and self._clock.seconds() - self._known[node_id].sick_since >= _INQUIRY_SECONDS
@@ -204,7 +213,10 @@ class DiskMonitor:
             has_working_node = any(node_id not in self.sick_members() for node_id in disks.reached)
             record(Event.DISK_FAILED if has_working_node else Event.ALL_DISKS_FAILED, detail=faults)
         blocking = blocking_voters(state, disks)
-        record(Event.LOG_BLOCKED if blocking else Event.LOG_WRITABLE, detail=state.format_nodes(*blocking))
+        now = self._clock.seconds()
+        self._blocked_since = min(self._blocked_since, now) if blocking else inf
+        has_lasted = now - self._blocked_since >= _BLOCKED_SECONDS
+        record(Event.LOG_BLOCKED if has_lasted else Event.LOG_WRITABLE, detail=state.format_nodes(*blocking))
 
     def _resign(self, disks: Disks) -> None:
         now = self._clock.seconds()

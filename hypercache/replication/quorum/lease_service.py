@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from hypercache.cluster_state.apply import may_change_ring
+from hypercache.cluster_state.commands import decode_command
 from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.errors import HyperCacheError, MalformedMessageError
 from hypercache.limits import REQUEST_TIMEOUT_SECONDS
@@ -198,7 +200,7 @@ class LeaseRenewer:
 
 
 def last_control_index(log: RaftLog, applied: int, known: int) -> int:
-    """Return the index of the last control plane entry in a log, committed or not.
+    """Return the index of the last control plane entry in a log. Unapplied ones count only if they may change a view.
 
     Args:
         log: the log.
@@ -216,7 +218,9 @@ def last_control_index(log: RaftLog, applied: int, known: int) -> int:
 
 def _is_control(data: bytes) -> bool:
     try:
-        return split_entry(proposal_of(data).data)[2] == EntryKind.CONTROL
+        _, _, kind, command = split_entry(proposal_of(data).data)
+        # Others must not end all leases while they wait for the disks of the voters.
+        return kind == EntryKind.CONTROL and may_change_ring(decode_command(command))
     except MalformedMessageError:
         # No node applies this entry. Counting it as a control entry costs at most a refused lease.
         return True

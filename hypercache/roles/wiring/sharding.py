@@ -32,7 +32,7 @@ from hypercache.replication.service import Replication
 from hypercache.ring import View
 from hypercache.roles.process.tuning import report_failure
 from hypercache.serving import Event, Serving
-from hypercache.serving.reasons import CUT_OFF, LOG_BLOCKED
+from hypercache.serving.reasons import CUT_OFF
 from hypercache.store import store_name
 
 if TYPE_CHECKING:
@@ -300,7 +300,7 @@ class ShardingWiring(DataPlane):
 
     def is_log_blocked(self) -> bool:
         """Return whether too many voters cannot write for an entry to be committed."""
-        return self.serving.is_set(LOG_BLOCKED)
+        return self.disks is not None and self.disks.is_log_blocked
 
     def has_minority_writes(self) -> bool:
         """Return whether this node has writes from a partition that the members would merge, and may have to discard."""
