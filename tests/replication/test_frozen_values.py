@@ -118,6 +118,18 @@ def test_a_unit_is_sent_again_if_its_link_is_lost_between_two_steps(encodings: E
     assert encodings.at_once == []
 
 
+@pytest.mark.medium
+def test_single_changes_do_not_overtake_a_large_value(encodings: Encodings, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(UnitFeed, "supported", property(lambda _: False, lambda *_: None), raising=False)
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    client = cluster.client(cluster.primary())
+    client.send("ZADD", OLD, *PAIRS)
+    wait_for_steps(cluster, encodings)
+    client.ask("ZADD", OLD, 1, "member")
+    cluster.wait(lambda: cluster.counts() == [1, 1, 1] and are_equal(cluster))
+    assert (encodings.at_once, encodings.begun) == ([], 1)
+
+
 # Quorum stores
 
 

@@ -13,8 +13,9 @@ from hypercache.replication.quorum._limits import QUORUM_BATCH_COUNT
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch, Phase
 from hypercache.replication.quorum.model.views import Acting
-from hypercache.replication.quorum.records import current_record
+from hypercache.replication.quorum.records import current_record, sendable_record
 from hypercache.slots import slot_of
+from tests.harness.frozen import Encodings
 from tests.resp.exchange import EngineClient
 
 
@@ -82,3 +83,27 @@ def test_change_is_resent_if_its_ack_was_lost_with_the_link() -> None:
         feed.send(1.0)
         assert len(sinks) == attempt + 1
         sinks[-1](None)
+
+
+@pytest.mark.parametrize(("view", "is_same_epoch", "outcome"), [(6, True, (1, 0)), (7, True, (0, 1)), (6, False, (0, 0))])
+def test_a_frozen_record_is_sent_only_in_its_view_and_epoch(
+    monkeypatch: pytest.MonkeyPatch, view: int, is_same_epoch: bool, outcome: tuple[int, int]
+) -> None:
+    Encodings(monkeypatch)
+    client = EngineClient()
+    client.run("RPUSH", "key", *range(10_000))
+    store, epoch = client.session.store, Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), synced_epoch=2, until=0.0, now=0.0)
+    epoch.phase = Phase.SERVING
+    sent: list[Any] = []
+    encoded: list[Any] = []
+    primary: Any = SimpleNamespace(epochs={slot_of(b"key"): epoch}, store=store, view=6, now=float, schedule_send=tuple)
+    primary.request = lambda node_id, message, sink: not sent.append(message)
+    primary.encode = lambda records, done: encoded.append(done)
+    primary.current_record = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), sendable_record(store, key))
+    feed = QuorumFeed(2, primary, limit=10)
+    feed.add(slot_of(b"key"), {b"key": COPIED})
+    feed.send(0.0)
+    primary.view, primary.epoch_groups = view, SimpleNamespace(is_in=lambda slot, epoch: is_same_epoch)
+    encoded.pop()()
+    assert (len(sent), len(feed.outbox)) == outcome
+    assert len(feed.large) == len(sent)
