@@ -401,7 +401,7 @@ class StoreLog(Sink):
             self._begin_operation()
             self._journal.write(segments, batch, self._written)
         elif self._is_slow:
-            self._busy = True
+            self._begin_operation()
             self._journal.run(partial(segments.append_unsynced, batch), self._written)
         else:
             error: BaseException | None = None

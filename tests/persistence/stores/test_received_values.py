@@ -75,6 +75,14 @@ def test_only_a_limited_size_waits_in_its_serialized_form(node, monkeypatch):
     assert_recovered(node)
 
 
+def test_a_write_that_hangs_makes_the_disk_sick(node):
+    receive(node)
+    node.turn()
+    node.journal.work()
+    node.clock.pump([0.1] * 30)
+    assert node.kept._log.disk_watch.fault
+
+
 def test_stop_waits_for_it(node):
     receive(node)
     node.turn()
