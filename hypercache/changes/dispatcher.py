@@ -119,6 +119,7 @@ class Changes:
         self._invalidation_sinks: list[Sink] = []
         self._floors: dict[str, int] = {}
         self._local_flushes: dict[str, int] = {}
+        self._logged: dict[str, Store] = {}  # the raft stores at the last report
         self._scheduled = False
         self._closed = False
         # True if the sinks received changes since their last `Sink.on_iteration_end` call.
@@ -150,6 +151,7 @@ class Changes:
                 sinks.append(sink)
         self._start_journals()
         self._local_flushes = {store.name: store.local_flushes for store in self._keyspace.all_stores()}
+        self._logged = dict(self._keyspace.logged)
         if not self.active:
             self.active = True
             self._floors = {store.name: store.floor for store in self._keyspace.kept()}
@@ -263,6 +265,13 @@ class Changes:
         if self._invalidation_sinks:
             for store in self._keyspace.all_stores():
                 self._report_invalidated(store)
+            if self._logged != self._keyspace.logged:
+                self._report_dropped()
+
+    def _report_dropped(self) -> None:
+        before, self._logged = self._logged, dict(self._keyspace.logged)
+        for name in before.keys() - self._logged.keys():
+            _report_whole(before[name], self._invalidation_sinks, is_flush=False)
 
     def _report_invalidated(self, store: Store) -> None:
         keys = store.invalidated

@@ -72,6 +72,18 @@ def test_new_stores_and_a_failed_proxy_invalidate_nothing() -> None:
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("level", ["async", "quorum", "raft"])
+def test_dropping_a_store_invalidates_its_keys_by_name(level: str) -> None:
+    cluster = SimulatedCluster(3)
+    assert cluster.ask_and_run(1, "HYPERCACHE.STORE", "CREATE", "s", "LEVEL", level) == b"OK"
+    cluster.run(3.0)
+    client = CachingClient(cluster, 1, store="s")
+    assert cluster.ask_and_run(1, "HYPERCACHE.STORE", "DROP", "s") == b"OK"
+    cluster.wait(lambda: not client.cached)
+    assert not client.nulls
+
+
+@pytest.mark.medium
 def test_swap_invalidates_the_keys_by_name() -> None:
     cluster, proxy = cluster_with_entry("proxy")
     cluster.set_sharding("off")
