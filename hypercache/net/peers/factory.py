@@ -88,6 +88,7 @@ class PeerFactory(Factory):
         before_responses: called when a read has been fully dispatched, before its responses are written.
         after_read: called after each read, before its responses are written.
         prepare: returns a member's reassembled message as it is handled, and the steps that must run first, if any.
+        is_slow: returns whether a large message is fragmented even if it fits into a frame (`hypercache.wire.parts.Pieces`).
         last_response: the response most recently encoded for a base peer.
         last_frame: the encoding of that response.
     """
@@ -109,6 +110,7 @@ class PeerFactory(Factory):
         before_responses: Callable[[], None] | None = None,
         after_read: Callable[[], None] | None = None,
         prepare: Prepare | None = None,
+        is_slow: Callable[[Message], bool] = lambda _: False,
     ) -> None:
         self.router = router
         self.metrics = metrics
@@ -128,6 +130,7 @@ class PeerFactory(Factory):
         self.before_responses = before_responses or _nothing
         self.after_read = after_read or _nothing
         self.prepare = prepare
+        self.is_slow = is_slow
         # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
         self._non_members: set[PeerLink] = set()

@@ -106,10 +106,10 @@ class Responder:
             answer = self.internal_error(message_type, extension=extension)
             payload = answer.encode_payload()
         head = PLAIN_HEAD if exchange is None else reply_head(exchange)
-        if len(payload) + REPLY_HEAD_BYTES > link.longest[answer.TYPE]:
+        if link.is_fragmented(answer, len(payload) + REPLY_HEAD_BYTES):
             try:
                 link.check_size(answer.TYPE, len(payload) + REPLY_HEAD_BYTES)
-                link.put_frame(answer.TYPE, Pieces(head, payload))
+                link.put_frame(answer.TYPE, Pieces(head, payload, is_slow=True))
             except MessageTooLargeError:
                 limit = link.carries(answer.TYPE)
                 text = f"the response of {len(payload)} bytes exceeds the limit of {limit} bytes of this link"

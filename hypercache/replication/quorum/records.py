@@ -7,16 +7,17 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 from xxhash import xxh64_intdigest
 
-from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
+from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, TYPED, entry, stamp_in, value_in
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES
 from hypercache.replication.quorum._limits import QUORUM_PULL_BYTES
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store._frozen_record import FrozenRecord, value_or_frozen
+from hypercache.store._frozen_record import FROZEN_MIN_BYTES, FrozenRecord, value_or_frozen
+from hypercache.values._decoded_ahead import is_slow_to_decode
 from hypercache.wire import Message, Status
 from hypercache.wire.kinds import length, rest, text, u32, u64
-from hypercache.wire.messages import KnownKey, QuorumRecord, QuorumWrite, QuorumWritten, SlotRecords
+from hypercache.wire.messages import KnownKey, QuorumRecord, QuorumRecords, QuorumWrite, QuorumWritten, SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -148,6 +149,15 @@ def completed(record: QuorumRecord) -> QuorumRecord:
     """Replace the frozen record in a result of `sendable_record` with its value."""
     value: Any = record.value
     return replace(record, value=value.data) if type(value) is FrozenRecord else record
+
+
+def has_slow_value(message: Message) -> bool:
+    """Return whether a message must be fragmented, so that its receiver can decode a value in steps.
+
+    Only a value that was frozen counts, because only then do the later changes of its slot wait.
+    """
+    records = message.records if isinstance(message, QuorumWrite | QuorumRecords) else ()
+    return any(each.kind == TYPED and len(each.value) >= FROZEN_MIN_BYTES and is_slow_to_decode(each.value) for each in records)
 
 
 def known_keys(store: Store, slots: Iterable[int]) -> list[KnownKey]:

@@ -42,6 +42,7 @@ from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
 from hypercache.plugin_loader import Plugins, plugin_handlers
+from hypercache.replication.quorum.records import has_slow_value
 from hypercache.roles._limits import LINK_OVERDUE_SECONDS
 from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.wire import Capability, Message, NodeType
@@ -144,6 +145,7 @@ class ClusterPort:
             before_responses=None if control is None else control.turn,
             after_read=after_read if replication is None else replication.changes.dispatch_if_changed,
             prepare=None if replication is None else partial(prepare, keyspace),
+            is_slow=has_slow_value,
         )
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
