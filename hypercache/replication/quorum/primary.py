@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import stamp_in
 from hypercache.listeners import Listeners
-from hypercache.replication.quorum._limits import QUORUM_EXPIRE_COUNT
+from hypercache.replication.quorum._limits import QUORUM_EXPIRE_COUNT, QUORUM_EXPIRE_FIELD_STEPS_COUNT
 from hypercache.replication.quorum._refill import Refiller
 from hypercache.replication.quorum.digest_compare import DigestComparer
 from hypercache.replication.quorum.epochs import Epochs
@@ -304,7 +304,9 @@ class QuorumPrimary:
         store = self.store
         for key in store.due_keys(QUORUM_EXPIRE_COUNT):
             store.delete_expired(key)
-        store.expire_fields(QUORUM_EXPIRE_COUNT)
+        for _ in range(QUORUM_EXPIRE_FIELD_STEPS_COUNT):
+            if not store.expire_fields(QUORUM_EXPIRE_COUNT // QUORUM_EXPIRE_FIELD_STEPS_COUNT):
+                break
 
     def tick(self, now: float) -> None:
         """Retry requests and time out waiting replies."""
