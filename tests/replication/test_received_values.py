@@ -63,6 +63,15 @@ def test_replicas_decode_a_large_value_in_steps(slow_work, monkeypatch, is_writt
     assert (cluster.ask(primary, "LLEN", "k"), slow_work) == (len(ITEMS) + is_written, [])
 
 
+def test_a_unit_does_not_wait_for_batched_acks_of_its_fragmented_parts():
+    cluster = SimulatedCluster(2, "cluster.sharding=off")
+    client = cluster.client(cluster.primary())
+    client.ask("RPUSH", "k", *ITEMS[:300])
+    cluster.run(1.0)
+    client.send_all(*[("COPY", "k", number) for number in range(20)])
+    cluster.wait(lambda: cluster.counts() == [21, 21], 0.2, 0.001)
+
+
 def test_a_restarted_member_decodes_a_large_value_in_steps(slow_work):
     cluster = SimulatedCluster(3, "cluster.sharding=off")
     other = cluster.primary() % 3 + 1

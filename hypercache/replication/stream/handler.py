@@ -16,6 +16,7 @@ from hypercache.changes.units import PART, UNIT, Part, UnitHead
 from hypercache.core.handlers import ReplicationFastPath
 from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IMessageHandler
+from hypercache.limits import KIB
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecords
 
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
 _BATCHED_ACKS: Final = int(Capability.JOINT_ANSWERS)
+_AWAITED_PART_MIN_BYTES: Final = 32 * KIB
+"""A larger part may have been frozen or fragmented. The rest of its unit then waits for its ack."""
 
 
 class FailoverFilter(Protocol):
@@ -168,6 +171,8 @@ class ReplicateHandler(ReplicationFastPath):
         is_batched = is_part or message.operation in (_RECORDS, UNIT)
         if acks is not None and is_batched and extension.exchange is not None and int(link.capabilities) & _BATCHED_ACKS:
             acks.answer(link, extension.exchange)
+            if is_part and len(message.value) >= _AWAITED_PART_MIN_BYTES:
+                acks.end(link)
             return None
         link.outgoing.patient += 1
         return response
