@@ -8,6 +8,7 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.errors import HyperCacheError
 from hypercache.limits import MIB
 from hypercache.values import measured
 from hypercache.values._pieces import encoded_pieces
@@ -26,6 +27,10 @@ FROZEN_MIN_BYTES: Final = MIB
 """A value that takes less memory is encoded within a few milliseconds."""
 
 
+class EncodingError(HyperCacheError):
+    """A frozen record has no encoding. Its sender must freeze the key again."""
+
+
 class FrozenRecord:
     """Like `Record`, for a value that is not a plain string. Its ``len`` is that of `value`, and `size` until that is encoded."""
 
@@ -36,14 +41,19 @@ class FrozenRecord:
         self._state: Final = _state_of(record)
         self._steps = _encoding(store.freeze_value(record.held), self.size)
         self._data: bytes | None = None
+        self.has_failed = False  # whether a step has raised an exception, such as MemoryError
 
     def __len__(self) -> int:
         return self.size if self._data is None else len(self._data)
 
     def step(self) -> bool:
-        """Encode about `PIECE_BYTES`. Return False if nothing is left to do."""
+        """Encode about `PIECE_BYTES`. Return False if nothing is left to do. After an exception, raise EncodingError."""
+        if self.has_failed:
+            raise EncodingError("a large value could not be encoded")
         if self._data is None:
+            self.has_failed = True
             self._data = next(self._steps)
+            self.has_failed = False
             if self._data is not None:
                 self._steps = iter(())
         return self._data is None
@@ -72,7 +82,7 @@ def freeze_record(store: Store, key: bytes) -> FrozenRecord | None:
     if record is None or not is_slow_to_encode(record):
         return None
     frozen = store._frozen_records.get(key)
-    if frozen is None or frozen._state != _state_of(record):
+    if frozen is None or frozen.has_failed or frozen._state != _state_of(record):
         frozen = store._frozen_records[key] = FrozenRecord(store, record)
     return frozen
 

@@ -64,14 +64,14 @@ class DecodedAhead:
             self._free(self._value)
 
     def steps(self, core: Any) -> Iterator[None]:
-        """Decode the value, with the module of the compiled core. Damaged input only ends the steps."""
+        """Decode the value, with the module of the compiled core. An error only ends the steps; storing the value reports it."""
         offset = value_offset(self.data)
         code, reader = self.data[offset], _Reader(self.data, offset + 1, core.skip_items)
         try:
             for value in _STEPS[code](reader) if code in _STEPS else core.decode_large_in_steps(self.data, offset):
                 self._value = value
                 yield None
-        except (MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError):
+        except (MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError, OverflowError, MemoryError):
             return
         self._is_complete = True
 

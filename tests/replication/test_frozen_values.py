@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import random
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import pytest
 
+from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.remote._buffers import Buffers
 from hypercache.remote.messages import LargeRecord, Query, Section, Unit
 from hypercache.remote.source.sender import Sender
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
+from hypercache.store import _frozen_record
 from hypercache.values import decoded, encoded
 from tests.core.test_deltas import drawn
 from tests.external_replicas.simulated import FAR, assert_equal, following
@@ -105,6 +108,20 @@ def test_a_unit_with_a_large_value_stays_atomic(encodings: Encodings, monkeypatc
 
 
 @pytest.mark.medium
+def test_compiled_units_do_not_overtake_one_that_waits_for_its_encoding(encodings: Encodings) -> None:
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    writer, *waiters = (cluster.client(cluster.primary()) for _ in range(41))
+    writer.send("ZADD", NEW, *PAIRS)
+    for serial in range(300):
+        for each in waiters[serial : serial + 1]:
+            each.send_all(("SET", serial, 1), ("WAIT", 2, 5000))
+        writer.send("SET", COUNTER, serial)
+        cluster.run(0.002)
+    cluster.wait(lambda: cluster.counts() == [42, 42, 42])
+    assert encodings.begun == 1
+
+
+@pytest.mark.medium
 def test_a_unit_is_sent_again_if_its_link_is_lost_between_two_steps(encodings: Encodings) -> None:
     cluster = SimulatedCluster(3, "cluster.sharding=off")
     primary = cluster.primary()
@@ -169,6 +186,30 @@ def test_other_slots_of_a_quorum_store_do_not_wait_for_a_large_value(encodings: 
     renamed = first.send("RENAME", OLD, NEW)
     wait_for_steps(cluster, encodings)
     assert (second.ask("SET", key, 1), renamed) == (b"OK", [])
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("name", ["default", "safe"])
+def test_a_value_whose_encoding_has_failed_is_sent_again(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    cluster, _ = quorum_cluster()
+    failures, buffer, step = [MemoryError()], _frozen_record.BytesIO, EncodingQueue._step
+
+    def allocate(data: bytes) -> Any:
+        if failures:
+            raise failures.pop()
+        return buffer(data)
+
+    def logged_step(queue: EncodingQueue) -> None:
+        with suppress(MemoryError, _frozen_record.EncodingError):
+            step(queue)
+
+    monkeypatch.setattr(_frozen_record, "BytesIO", allocate)
+    monkeypatch.setattr(EncodingQueue, "_step", logged_step)
+    assert cluster.client(1, name).ask("ZADD", NEW, *PAIRS) == COUNT
+    holders = lambda: sum(store_of(cluster, each, name).peek(NEW) is not None for each in (1, 2, 3))  # noqa: E731
+    assert name == "default" or holders() >= 2
+    cluster.wait(lambda: holders() == 3, 3.0)
+    assert not failures
 
 
 @pytest.mark.medium

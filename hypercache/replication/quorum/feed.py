@@ -243,13 +243,15 @@ class QuorumFeed:
         return change, record
 
     def _send_large(self, slot: int) -> None:
-        """Send a slot's changes, whose values are now encoded. After a change of the view, queue their keys again."""
+        """Send a slot's changes, whose values are now encoded. After a change of the view or an error, queue their keys again."""
         primary, write = self._primary, self.large[slot]
         # The encodings are not needed for a retry, which sends the current state.
         records, write.records = write.records, []
-        if write.view == primary.view and primary.epoch_groups.is_in(slot, write.changes[0].epoch):
+        is_encoded = not any(each.has_failed for each in frozen_among(each.value for each in records))
+        if is_encoded and write.view == primary.view and primary.epoch_groups.is_in(slot, write.changes[0].epoch):
             self._send(write.changes, list(map(completed, records)), primary.now(), partial(self._end_large, slot))
         else:
+            self.retry_at = self.retry_at if is_encoded else primary.now() + QUORUM_RETRY_SECONDS
             self._requeue(write.changes)
             self._end_large(slot)
 

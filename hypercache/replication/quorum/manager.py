@@ -430,9 +430,9 @@ class QuorumStores(Sink):
         frozen = frozen_among(each.value for each in response.records)
         if not frozen:
             return response
-        later: Deferred[QuorumRecords] = Deferred()
-        self.encode(frozen, lambda: later.callback(replace(response, records=tuple(map(completed, response.records)))))
-        return later
+        later: Deferred[None] = Deferred()
+        self.encode(frozen, lambda: later.callback(None))
+        return later.addCallback(lambda _: replace(response, records=tuple(map(completed, response.records))))
 
     def _durable(self, response: Any) -> Any:
         """Delay a response until the data that it reports is on disk, if this node waits for the disk."""

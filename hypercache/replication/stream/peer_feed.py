@@ -167,7 +167,7 @@ class PeerFeed:
         """Whether the compiled core can send changes to this member."""
         link, feed = self.link, self.feed
         is_direct = link is not None and link.conn is not None and not link.factory.settings.batch.delay
-        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady and not self.is_withheld
+        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady and not (self.is_withheld or self._waiting_changes)
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         """Send requests in order, each once its value is encoded."""
@@ -182,7 +182,8 @@ class PeerFeed:
     def _on_encoded(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None) -> None:
         self._waiting_changes -= stream is None
         self._waiting_background -= stream is not None
-        if link is self.link and (stream is None or stream is self._stream) and not self.is_withheld:
+        has_failed = any(each.record.has_failed for each in payloads if type(each) is FrozenPayload)
+        if link is self.link and (stream is None or stream is self._stream) and not (self.is_withheld or has_failed):
             self._put(link, first, payloads, stream)
         else:
             for number in range(first, first + len(payloads)):
