@@ -153,3 +153,22 @@ def test_snapshot_for_an_external_replica_keeps_its_stamps_after_a_swap():
     Swap((store, make()), store.next_stamp() | ORIGIN_MASK).run()
     snapshot.read(100)
     assert stamps == [stamp]
+
+
+@pytest.mark.parametrize("has_tags", [False, True])
+def test_partly_read_snapshot_keeps_its_stamps_after_a_swap(has_tags):
+    store, other = filled() if has_tags else make(), make()
+    for i in range(600):
+        store.put(b"%d" % i, b"v" if i % 50 else Set(MEMBERS), i % 2 * (NOW + 1))
+    expected = {key: store.table.stamp_of(key) for key in store.keys()}  # noqa: SIM118
+    frozen = store.freeze()
+    rows = frozen.take(300)
+    store.put(b"new", b"v")
+    size, swap = store.table.used_bytes, Swap((store, other), store.next_stamp() | ORIGIN_MASK)
+    swap.run()
+    assert other.table.used_bytes == size
+    assert all(other.table.stamp_of(key) == swap.restamped(stamp) for key, stamp in expected.items())
+    assert sorted((row[0], row[3]) for row in rows + frozen.take(1000)) == sorted(expected.items())
+    del frozen
+    assert len(list(other.freeze().records())) == len(expected) + 1
+    assert len(other.get(b"50")) == len(MEMBERS)

@@ -38,23 +38,44 @@ cdef uint64_t sum_clocks(Node* node, int depth, uint64_t above, int64_t until_ms
     return total
 
 
-cdef void set_clocks(Table table, Node* node, int depth, uint64_t clock) noexcept:
-    """Change the records in place. No snapshot may need their stamps."""
+cdef int copy_for_snapshot(Snapshot reader, uint64_t* entry, uint32_t slot) except -1:
+    """Replace a record without tags by a copy, if the snapshot has yet to read it."""
+    cdef Record* old = record_in(entry[0])
+    cdef Record* copy
+    if old.key_size & AFTER_SNAPSHOT or reader.passed(slot, hash_of(key_ptr(old), key_size(old))):
+        return 0
+    copy = <Record*>hc_alloc(size_of(old))
+    if copy == NULL:
+        raise MemoryError
+    memcpy(copy, old, size_of(old))
+    if copy.value_size == OBJECT:
+        Py_INCREF(value_of(copy))
+    copy.key_size |= AFTER_SNAPSHOT
+    entry[0] = <uint64_t>copy | entry[0] >> 48 << 48
+    reader.save(old)
+    return 0
+
+
+cdef int set_clocks(Table table, Snapshot reader, Node* node, int depth, uint32_t slot, uint64_t clock) except -1:
+    """Change the records. `reader` is the snapshot that needs their stamps, or None."""
     cdef uint64_t* entries = <uint64_t*>node.ptr
     cdef uint32_t i
     if not node.count:
-        return
+        return 0
     if depth == SLOT_DEPTH:
         table.changes += 1
         node.version = table.changes
     if depth < SLOT_DEPTH or node.size == FORK:
         for i in range(<uint32_t>fanout(depth)):
             prefetch_child(node, depth, i)
-            set_clocks(table, child_at(node, i), depth + 1, clock)
-        return
+            set_clocks(table, reader, child_at(node, i), depth + 1, slot << 7 | i if depth < SLOT_DEPTH else slot, clock)
+        return 0
     for i in range(node.size):
         if entries[i]:
+            if reader is not None:
+                copy_for_snapshot(reader, &entries[i], slot)
             record_in(entries[i]).clock = clock
+    return 0
 
 
 cdef int restamp_all(Table table, uint64_t clock) except -1:
@@ -66,8 +87,10 @@ cdef int restamp_all(Table table, uint64_t clock) except -1:
         raise MemoryError
     table.clock = max(table.clock, clock)
     if table.reader == NULL or not (<Snapshot>table.reader).needs_stamps:
-        set_clocks(table, &table.root, 0, clock)
-        return 0
+        return set_clocks(table, None, &table.root, 0, 0, clock)
+    if table.tagged is None:
+        return set_clocks(table, <Snapshot>table.reader, &table.root, 0, 0, clock)
+    # The tag index points to records, so each takes the path of a write.
     for slot in range(SLOT_MASK + 1):
         found = RecordArray()
         found.gather(table.slot_node(slot))
