@@ -66,3 +66,16 @@ def test_old_objects_are_collected_only_if_the_process_is_much_larger_than_its_d
     for _ in range(10):
         paced.tick()
     assert (reference() is None) == is_collected
+
+
+def test_memory_of_removed_keys_causes_no_full_collection(visited, monkeypatch):
+    monkeypatch.setattr(_gc_pacer, "GC_FULL_AFTER_COUNT", 1)
+    sizes, full_counts = [0, 0], []
+    paced = GcPacer(timer=count(0, 0.001).__next__, used_bytes=lambda: sizes[0] * MIB, excess_bytes=lambda: sizes[1] * MIB)
+    # The data and the excess: after a flush, after its memory was returned, and with garbage.
+    for sizes[:] in ([400, 0], [0, 400], [0, 10], [0, 30]):
+        before = gc.get_stats()[2]["collections"]
+        for _ in range(10):
+            paced.tick()
+        full_counts.append(gc.get_stats()[2]["collections"] - before)
+    assert list(map(bool, full_counts)) == [False, False, False, True]

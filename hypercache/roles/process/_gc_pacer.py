@@ -35,6 +35,8 @@ class GcPacer:
         self._used_bytes = used_bytes
         self._excess_bytes = excess_bytes
         self._young_seconds = 0.0  # of the latest collection of generation 1, and of those of generation 0 since
+        self._used = 0  # at the latest tick
+        self._vacated = 0  # the part of the excess that removed data explains. It is free, or is being freed in steps
 
     def tick(self) -> None:
         """Collect the young objects, and all objects only if that could free much. Call this periodically."""
@@ -45,7 +47,10 @@ class GcPacer:
         # After a slow collection of generation 1, the next tick has one too, so that no object is visited twice.
         self._young_seconds = self._timer() - began + (0 if generation else self._young_seconds)
         gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
+        before, self._used = self._used, self._used_bytes()
+        self._vacated = max(0, self._vacated + before - self._used)
         if generation and gc.get_count()[2] >= GC_FULL_AFTER_COUNT:
-            limit = max(GC_FULL_EXCESS_MIN_BYTES, self._used_bytes() * GC_FULL_EXCESS_PERCENT // 100)
-            if self._excess_bytes() > limit:
+            excess = self._excess_bytes()
+            if excess - self._vacated > max(GC_FULL_EXCESS_MIN_BYTES, self._used * GC_FULL_EXCESS_PERCENT // 100):
                 gc.collect()
+            self._vacated = min(self._vacated, excess)
