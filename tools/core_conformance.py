@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.manager import QuorumStores
     from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.replication.ring_view import RingView
+    from hypercache.replication.stream._begun_requests import BegunRequests
     from hypercache.replication.stream.feed import Sent
     from hypercache.replication.stream.handler import ReplicateHandler
     from hypercache.replication.stream.inbound import InboundStream, InboundStreams
@@ -187,6 +188,7 @@ if TYPE_CHECKING:
     link: list[contracts.LinkLike[Message]] = [cast("PeerLink", ...)]
     fast_path: list[contracts.FastPathLike[Message]] = [cast("FastPath", ...)]
     reply_budget: list[contracts.ReplyBudgetLike] = [cast("ReplyBudget", ...)]
+    begun_requests: list[contracts.BegunRequestsLike[PeerLink]] = [cast("BegunRequests", ...)]
     command_handler: list[contracts.CommandHandlerLike[PeerLink]] = [cast("CommandHandler", ...)]
     command_runner: list[contracts.CommandRunnerLike[PeerLink]] = [cast("_CommandRunner", ...)]
     quorum_handler: list[contracts.QuorumHandlerLike[PeerLink]] = [cast("WriteHandler", ...)]

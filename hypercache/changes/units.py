@@ -36,17 +36,19 @@ class UnitHead(NamedTuple):
     previous: int  # the position of the unit that this one builds on; 0 if it includes all changes that were not acknowledged
     settled: int  # all replicas that are in sync have acknowledged their changes up to this position
     parts: int  # number of parts, which have the request numbers before the commit's
+    begun: bytes = b""  # the forwarded requests whose writes it may have (`hypercache.replication.stream._begun_requests`)
 
     @classmethod
     def decode(cls, data: bytes) -> UnitHead:
-        """Decode a commit's key. Raises MalformedMessageError if it has the wrong size."""
-        if len(data) != _HEAD.size:
+        """Decode a commit's key. Raises MalformedMessageError if it is too short."""
+        if len(data) < _HEAD.size:
             raise MalformedMessageError(f"the head of a unit has {_HEAD.size} bytes, not {len(data)}")
-        return cls(*_HEAD.unpack(data))
+        position, previous, settled, parts = _HEAD.unpack_from(data)
+        return cls(position, previous, settled, parts, bytes(data[_HEAD.size :]))
 
     def encode(self) -> bytes:
         """Return a commit's key."""
-        return _HEAD.pack(*self)
+        return _HEAD.pack(self.position, self.previous, self.settled, self.parts) + self.begun
 
 
 class Part(NamedTuple):

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 class CommandFastPath(ABC):
     """Handler of Command messages whose commands the core may run."""
 
+    begun: Any = None  # the `hypercache.replication.stream._begun_requests.BegunRequests` in which the core records them
+
     @abstractmethod
     def runner_for(self, link: Any, name: bytes, resp: int) -> Any:
         """Return the executor for a store name and RESP version, or None if the message must go to ``handle``."""

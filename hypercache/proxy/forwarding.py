@@ -42,8 +42,9 @@ class ProxyForwarding(Forwarding):
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
         is_unsharded: Callable[[Any], bool] = lambda _: False,
+        version_at: Callable[[float], int] | None = None,
     ) -> None:
-        super().__init__(self._linked, retry, timeout=timeout, tracer=tracer, clock=clock)
+        super().__init__(self._linked, retry, timeout=timeout, tracer=tracer, clock=clock, version_at=version_at)
         self._seconds: Callable[[], float] = clock.seconds
         self._find = link_to
         self._breakers = breakers

@@ -81,6 +81,7 @@ class ProxyRouter(Router):
             timeout=timeout,
             tracer=tracer,
             is_unsharded=self.is_unsharded,
+            version_at=self._version_at,
         )
         self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
         self._any_node = any_node

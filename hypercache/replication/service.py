@@ -23,6 +23,7 @@ from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.non_members import NonMemberGate
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.stream.unit_feed import UnitFeed
+from hypercache.replication.sync._lost_writes import LostWrites
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
@@ -97,7 +98,9 @@ class Replication:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
             if extended:
-                return UnitFeed(keyspace.stores, max_frame=max_frame, recipient=recipient, **limits)
+                return UnitFeed(
+                    keyspace.stores, lambda: bytes(self.replicator.begun.shared), max_frame=max_frame, recipient=recipient, **limits
+                )
             return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
 
         skew_max_ms = int(settings.clock_skew_max * 1000)
@@ -157,6 +160,8 @@ class Replication:
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
         )
+        self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
+        self.gate.on_merge.subscribe(self.lost_writes.merged)
         _, self.catching_up, self.handover = self.groups.sharded
         self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)

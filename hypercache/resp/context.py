@@ -58,7 +58,17 @@ if TYPE_CHECKING:
     from hypercache.resp.topology import Topology
 
 _PYTHON_FEATURES: Final = frozenset(
-    ("BACKUPS", "EXTERNAL_REPLICAS", "IMPORT_GUARDS", "METADATA", "RELOCATIONS", "REMOTES", "SPLICES", "STREAM_NUMBERS")
+    (
+        "BACKUPS",
+        "EXTERNAL_REPLICAS",
+        "IMPORT_GUARDS",
+        "METADATA",
+        "RELOCATIONS",
+        "REMOTES",
+        "RESENT_WRITES",
+        "SPLICES",
+        "STREAM_NUMBERS",
+    )
 )
 """The features that no compiled command needs."""
 

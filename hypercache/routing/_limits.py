@@ -31,3 +31,5 @@ OUTDATED_STATE_SECONDS: Final = 3.0
 # Standby clusters (docs/internals/standby.md)
 
 REMOTE_COMMAND_SECONDS: Final = 60.0  # how much longer than usual a proxy waits for the reply to HYPERCACHE.REMOTE
+# The ring changes that a node remembers for its forwarded writes. A lost write that is older than these is not resent.
+RING_VERSIONS_KEPT_COUNT: Final = 8

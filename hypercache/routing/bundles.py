@@ -96,12 +96,13 @@ class Bundles:
             usable = {each: known for each, known in self.queue.connections.items() if known and known.is_usable}
             self.queue.connections = usable | {node: conn}
 
-    def handle_failure(self, bundle: NodeBatch[Session, CommandEntry], response: Message | RequestError) -> None:
-        """Handle an error received instead of a bundle's replies."""
+    def handle_failure(self, bundle: NodeBatch[Session, CommandEntry], response: Message | RequestError, number: int = 0) -> None:
+        """Handle an error received instead of a bundle's replies. ``number`` is that of the request; 0 if it is unknown."""
         for forwarded_batch in bundle.untaken():
-            self._forwarding.handle_response(
-                bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response
-            )
+            session, tasks = forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline)
+            if number and isinstance(response, LinkLostError):
+                self._forwarding.note_lost(bundle.node, number, bundle.deadline - self._timeout, session, tasks)
+            self._forwarding.handle_response(bundle.node, session, tasks, response)
 
     def handle_remaining(
         self,

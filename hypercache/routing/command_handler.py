@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -9,20 +10,24 @@ from zope.interface import implementer
 
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
+from hypercache.levels import ASYNC
 from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB, REPLY_DELAY_MS
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import master_names, referral
-from hypercache.resp.execution.failover import REPLACED_MEANWHILE
+from hypercache.resp.execution.failover import REPLACED_MEANWHILE, SLOT_LOST
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
+from hypercache.routing._resending import are_repeatable
 from hypercache.routing.cancellation import CancellableCommands
+from hypercache.routing.forwarding import MAY_HAVE_SURVIVED
 from hypercache.routing.reply_budget import ReplyBudget
 from hypercache.serving import Request, Serving, StoreKind
 from hypercache.store import store_name
 from hypercache.wire import ErrorCode
+from hypercache.wire._lost_requests import split_lost_request
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
 from hypercache.wire.messages import Command, CommandReply, GenericError
@@ -35,9 +40,11 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.stream._begun_requests import BegunRequests
     from hypercache.resp import ServerContext
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.pubsub.channels import Channels
+    from hypercache.routing.router import Router
 
 _IDLE_MAX_COUNT: Final = 64
 _POLL_SECONDS: Final = 0.02
@@ -52,10 +59,13 @@ _TELLS_OWN: Final = int(CommandFlag.TELLS_OWN)
 _KEPT: Final = int(CommandFlag.KEPT)
 _IMPORT_SOURCE: Final = int(CommandFlag.IMPORT_SOURCE)
 _POSITIONS: Final = int(CommandFlag.POSITIONS)
+_RESENT: Final = int(CommandFlag.RESENT)
 
 _POSITIONED_MAX_BYTES: Final = 1 * MIB
 """Larger replies get no position, because that would copy them."""
 _LATE: Final = GenericError(ErrorCode.STALE_RING, 0, "the commands have waited too long, and did not run")
+_FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "the failover of the previous primary has not ended")
+_MAY_HAVE_SURVIVED: Final = GenericError(ErrorCode.INTERNAL_ERROR, 0, MAY_HAVE_SURVIVED)
 
 
 @implementer(IMessageHandler)
@@ -63,6 +73,7 @@ class CommandHandler(CommandFastPath):
     """Runs data commands on behalf of other nodes.
 
     ``serving`` decides on the commands of raft stores, which a proxy can send to another node. ``timeout`` is that of the senders.
+    ``begun`` records the requests, for the replicas. ``router`` decides on resent and delayed commands of async stores.
     """
 
     message_type = Command.TYPE
@@ -78,7 +89,11 @@ class CommandHandler(CommandFastPath):
         after: Callable[[], None],
         serving: Serving | None = None,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
+        begun: BegunRequests | None = None,
+        router: Router | None = None,
     ) -> None:
+        self.begun = begun
+        self._router = router
         self._server = server
         self._serving = serving or Serving()
         self.pause_max_ms = int(timeout * 500)  # how long commands wait for the end of CLIENT PAUSE before they are returned
@@ -111,9 +126,10 @@ class CommandHandler(CommandFastPath):
         if self.reply_budget.has(context.link):
             return self._serve(context, message, store)
         response: Deferred[Any] = Deferred()
+        interruption = self.watch_failovers()
 
         def resume() -> None:
-            if context.link.is_late or not context.link.usable:
+            if context.link.is_late or not context.link.usable or interruption():
                 response.callback(_LATE)
             else:
                 maybeDeferred(self._serve, context, message, store).chainDeferred(response)
@@ -121,15 +137,28 @@ class CommandHandler(CommandFastPath):
         self.reply_budget.hold(context.link, resume)
         return response
 
-    def _serve(self, context: PeerContext, message: Command, store: StoreLike) -> CommandReply | Deferred[CommandReply]:
+    def _serve(
+        self, context: PeerContext, message: Command, store: StoreLike
+    ) -> CommandReply | GenericError | Deferred[CommandReply]:
+        commands, may_run = message.commands, None
+        if message.flags & _RESENT:
+            lost, commands = split_lost_request(commands)
+            may_run = bool if self._router is None else partial(self._router.may_run_again, context.link.node_id, lost)
+            if (verdict := may_run()) is None:
+                return _FAILOVER_FIRST
+            if not (verdict and are_repeatable(self._server, store, RequestParser().take(commands))):
+                return _MAY_HAVE_SURVIVED
+        if self.begun is not None and context.extension is not None and context.extension.exchange is not None:
+            self.begun.record(context.link, context.extension.exchange)
         runner = self._acquire_runner(context.link, store, message.resp)
+        runner.may_run = may_run
         session = runner.session
         session.trace = context.trace
         session.readonly = bool(message.flags & _READ_REPLICA)
         session.import_source = bool(message.flags & _IMPORT_SOURCE)
         if message.flags & (_TRACKED | _TELLS_OWN) and (near := self._server.cluster.near) is not None:
             session.tracking = near.reader(context.link, skips_own_writes=bool(message.flags & _TELLS_OWN))
-        reply = runner.serve(message.commands)
+        reply = runner.serve(commands)
         self.changed()
         return reply
 
@@ -161,6 +190,18 @@ class CommandHandler(CommandFastPath):
 
         return interruption
 
+    def watch_failovers(self, may_run: Callable[[], bool | None] | None = None) -> Callable[[], str]:
+        """Return the `Session.interruption` for commands on an async store that begin to wait now.
+
+        If this node is replaced, their sender may resend them to the next primary, so they must not run when the slots return.
+        ``may_run`` is the condition of resent commands.
+        """
+        router = self._router
+        if router is None:
+            return str
+        count = router.out_of_sync_count
+        return lambda: "" if count == router.out_of_sync_count and (may_run is None or may_run()) else SLOT_LOST
+
     def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
         runner = self._idle.pop() if self._idle else _CommandRunner(self)
         session = runner.session
@@ -169,6 +210,7 @@ class CommandHandler(CommandFastPath):
         session.trace = session.tracking = None
         session.readonly = session.import_source = False
         session.origin_link = link
+        runner.may_run = None
         return runner
 
     def _store_named(self, name: str) -> StoreLike | None:
@@ -219,11 +261,13 @@ class _CommandRunner:
         "_waiting",
         "engine",
         "handler",
+        "may_run",
         "session",
     )
 
     def __init__(self, handler: CommandHandler) -> None:
         self.handler = handler
+        self.may_run: Callable[[], bool | None] | None = None  # the condition of resent commands
         self.session, self._parser, self.engine = handler.create_runner_state(self._resume)
         self._replies: list[bytes] = []
         self._size = 0
@@ -273,6 +317,8 @@ class _CommandRunner:
         self._size = 0
         if self.session.store.log is not None:
             self.session.interruption = self.handler.watch_interruptions()
+        elif self.session.store.level == ASYNC and self.session.interruption is str:
+            self.session.interruption = self.handler.watch_failovers(self.may_run)
         self._run(replies)
         if self._is_done:
             return self._finish()

@@ -44,10 +44,12 @@ from hypercache.routing._limits import (
     FORWARD_WAITS_MAX_COUNT,
     REMOTE_COMMAND_SECONDS,
 )
+from hypercache.routing._resending import is_resendable
 from hypercache.routing.cancellation import CancellableRequest
 from hypercache.routing.send_queues import QueuedMessage, SendQueues
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire import messages as wire
+from hypercache.wire._lost_requests import LostRequest
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.positions import split_position
@@ -70,6 +72,8 @@ NOT_YET_REPLY: Final = error(NOT_YET)
 _BACKOFF: Final = Backoff(FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS)
 _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
 """Errors that guarantee that no command ran. NOT_AUTHORIZED means that this node is not, or no longer, a member."""
+
+MAY_HAVE_SURVIVED: Final = "the next primary cannot rule out its effects"
 
 BUSY: Final = "BUSY too many commands are waiting for other nodes; try again later"
 
@@ -101,6 +105,7 @@ class CommandTask(msgspec.Struct, eq=False):
         attempts: the number of delayed retries.
         waits: how often a node returned it as the first command that was waiting for memory.
         is_part: whether it is a part of a split command.
+        lost: the request in which this write was sent to a primary that has not responded; None if it has certainly not run.
     """
 
     entry: Command
@@ -110,6 +115,7 @@ class CommandTask(msgspec.Struct, eq=False):
     attempts: int = 0
     waits: int = 0
     is_part: bool = False
+    lost: LostRequest | None = None
 
     def reply(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""
@@ -125,7 +131,9 @@ class CommandTask(msgspec.Struct, eq=False):
         self.reply(reply)
 
     def refuse(self, line: str) -> None:
-        """Reply with an error."""
+        """Reply with an error, or with an unknown outcome if the command may have run earlier."""
+        if self.lost is not None and not line.startswith("UNKNOWN "):
+            line = _unknown_outcome(self.lost.node_id, line)
         self.sink.put(self.index, error(line))
 
 
@@ -133,7 +141,8 @@ class Forwarding:
     """Sends commands to the nodes that serve their keys.
 
     A command that was rejected or never sent is retried, and so is a read whose outcome is unknown. A write whose outcome is
-    unknown is never resent (consistency.md, rule 15). The number and size of in-flight commands are limited.
+    unknown is resent only with its `LostRequest`, by which the next primary finds the outcome (consistency.md, rule 15). The number
+    and size of in-flight commands are limited.
 
     Args:
         link_to: returns the link to a member; None if it is unreachable.
@@ -142,6 +151,7 @@ class Forwarding:
         tracer: creates child traces for forwarded commands; None disables tracing.
         is_replica: whether this node may be a replica of the keys that it forwards.
         clock: with it, commands beyond the limits wait (`hypercache.routing.send_queues`); without it, they get `BUSY`.
+        version_at: returns this node's ring version just before a reactor time; None if writes are never resent.
 
     Attributes:
         sent, answered, retried, unknown: counters of commands.
@@ -158,7 +168,10 @@ class Forwarding:
         tracer: Tracer | None = None,
         is_replica: bool = False,
         clock: IReactorTime | None = None,
+        version_at: Callable[[float], int] | None = None,
     ) -> None:
+        self._version_at = version_at
+        self._now: Callable[[], float] = float if clock is None else clock.seconds
         self._link_to = link_to
         self._retry = retry
         self._timeout = timeout
@@ -202,7 +215,9 @@ class Forwarding:
         cancellable = CancellableRequest(session, first, requests[0]) if first.is_async else None
         if cancellable is not None:
             requests[0] = cancellable.request
-        commands = b"".join([part for request in requests for part in request_parts(request)])
+        lost = lost_request_of(tasks)
+        parts = [part for request in requests for part in request_parts(request)]
+        commands = b"".join(parts if lost is None else [lost.encode(), *parts])
         count, size = len(tasks), len(commands)
         if repeats is None and self.is_full(count, size):
             self._hold_until_room(QueuedMessage(node, session, tasks, flags, size))
@@ -226,11 +241,15 @@ class Forwarding:
                 response = wire.CommandReply(replies)
                 if writes:
                     session.writes.ended_at(store, node, position)
+            elif isinstance(response, LinkLostError):
+                self.note_lost(node, number, sent_at, session, tasks)
             self.handle_response(node, session, tasks, response if cancellable is None else cancellable.answered(response))
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
-        writes = _may_write(tasks)
+        writes, sent_at = _may_write(tasks), self._now()
+        if lost is not None:
+            flags |= CommandFlag.RESENT
         if writes:
             session.writes.wrote(session.store.name, node)
             flags |= positions_flag(link)
@@ -238,7 +257,9 @@ class Forwarding:
         session_flags, own = _session_flags(session, tasks)
         message = wire.Command(session.resp, flags | session_flags, store, commands)
         try:
-            retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
+            retain = (
+                lost is None and self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
+            )
             timeout = self._timeout + (REMOTE_COMMAND_SECONDS if ASKS_REMOTE in first.traits else first.timeout)
             (link.kept if retain else link).ask(message, on_response, timeout=timeout, extension=extension)
         except MessageTooLargeError as exc:
@@ -294,6 +315,15 @@ class Forwarding:
         trace: Any = session.trace
         return Extension(trace=self._tracer.child(trace))
 
+    def note_lost(self, node: int, number: int, sent_at: float, session: Session, tasks: list[CommandTask]) -> None:
+        """Set `CommandTask.lost` if the writes of a request may be resent. Call it before `handle_response` gets the lost link."""
+        writes, lost = [task for task in tasks if not _may_repeat(task)], None
+        is_first = lost_request_of(writes) is None
+        if is_first and self._version_at is not None and all(is_resendable(session, each.entry) for each in writes):
+            lost = LostRequest(node, number, self._version_at(sent_at))
+        for task in writes:
+            task.lost = lost
+
     def handle_response(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response to tasks, and retry those that may be retried."""
         if isinstance(response, wire.GenericError):
@@ -301,6 +331,10 @@ class Forwarding:
         if isinstance(response, wire.CommandReply):
             self._handle_replies(node, session, tasks, response.replies)
         elif isinstance(response, BusyError) or (isinstance(response, RefusedError) and response.code in _NOT_RUN):
+            did_not_run(node, session, tasks)
+            self.schedule_retry(session, tasks)
+        elif isinstance(response, LinkLostError) and lost_request_of(tasks) is not None:
+            # They run at the next primary, or the client learns that their outcome is unknown. WAIT need not doubt them.
             did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
         else:
@@ -351,7 +385,7 @@ class Forwarding:
         for task in tasks:
             if not _may_repeat(task):
                 self.unknown += 1
-                task.refuse(f"UNKNOWN node {node} did not respond ({response}); the write may or may not have happened")
+                task.refuse(_unknown_outcome(node if task.lost is None else task.lost.node_id, response))
         if reads:
             self.schedule_retry(session, reads)
 
@@ -359,6 +393,31 @@ class Forwarding:
         """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
+
+
+def lost_request_of(tasks: Iterable[CommandTask]) -> LostRequest | None:
+    """Return the `CommandTask.lost` of the writes among tasks. Tasks that are retried together were lost together."""
+    for task in tasks:
+        if task.lost is not None:
+            return task.lost
+    return None
+
+
+def _unknown_outcome(node: int, reason: object) -> str:
+    return f"UNKNOWN node {node} did not respond ({reason}); the write may or may not have happened"
+
+
+def run_unless_survived(
+    call: Callable[[Command, list[bytes]], bytes], lost: LostRequest, may_run_again: Callable[[], bool | None]
+) -> Callable[[Command, list[bytes]], bytes]:
+    """Wrap ``call`` so that it runs a write of a lost request only if that is safe at that moment."""
+
+    def checked(entry: Command, request: list[bytes]) -> bytes:
+        if "readonly" in entry.flags or may_run_again():
+            return call(entry, request)
+        return error(_unknown_outcome(lost.node_id, MAY_HAVE_SURVIVED))
+
+    return checked
 
 
 def did_not_run(node: int, session: Session, tasks: Sequence[CommandTask]) -> None:

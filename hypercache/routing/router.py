@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from binascii import crc32
+from collections import deque
 from functools import partial
 from itertools import compress
 from math import inf
@@ -28,9 +29,23 @@ from hypercache.resp.placement import (
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
 from hypercache.ring import NO_NODE
-from hypercache.routing._limits import FORWARD_ABANDON_SECONDS, OUTDATED_STATE_SECONDS, REDIRECT_DELAY_SECONDS
+from hypercache.routing._limits import (
+    FORWARD_ABANDON_SECONDS,
+    OUTDATED_STATE_SECONDS,
+    REDIRECT_DELAY_SECONDS,
+    RING_VERSIONS_KEPT_COUNT,
+)
+from hypercache.routing._resending import are_repeatable
 from hypercache.routing.bundles import Bundles
-from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
+from hypercache.routing.forwarding import (
+    CommandTask,
+    Forwarding,
+    lost_request_of,
+    must_reroute,
+    next_attempt,
+    refuse,
+    run_unless_survived,
+)
 from hypercache.routing.pending_batch import PendingBatch, collect_replies
 from hypercache.routing.retry_queue import RetryQueue
 from hypercache.routing.scatter_gather import FlushOptions, ScatterGather
@@ -54,6 +69,7 @@ if TYPE_CHECKING:
     from hypercache.ring import View
     from hypercache.routing.pending_batch import Call, Done
     from hypercache.store import Store
+    from hypercache.wire._lost_requests import LostRequest
 
     class Ring(Protocol):
         """Provides the slot assignment. Implemented by `hypercache.replication.ring_view.RingView`."""
@@ -73,6 +89,7 @@ if TYPE_CHECKING:
 
 _VERSION_BITS: Final = 31
 _NOWHERE: Final = (NO_NODE,) * SLOTS
+_NONE_OWNED: Final = bytes(SLOTS)
 DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: none of its replicas is alive"
 TOO_MANY_PENDING: Final = "TRYAGAIN too many writes are waiting for a majority of their replicas"
 _UNREACHABLE: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
@@ -92,12 +109,15 @@ class Router:
         quorum: this node's manager of quorum stores; None if there are never any.
         grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
         consistency_inputs: the state that ``is_consistent_with`` reads besides the ring; None if it reads nothing else.
+        may_run_again: as `hypercache.replication.sync._lost_writes.LostWrites.may_run_again`.
 
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
         forwarding: sends commands to other nodes and tracks them.
         forward_queue: the compiled queue that bundles commands of many clients; None without the compiled core.
         halted: the error for all data commands once this node has stopped serving; otherwise empty.
+        may_run_again: see the arguments.
+        out_of_sync_count: how often this node has ceased to be in sync.
     """
 
     relays = False
@@ -120,8 +140,11 @@ class Router:
         is_consistent_with: Callable[[int], bool] = lambda _: True,
         grace_period: Callable[[], float] = float,
         consistency_inputs: tuple[InboundStreamsLike, CopiesLike] | None = None,
+        may_run_again: Callable[[int, LostRequest], bool | None] = lambda sender, lost: False,
     ) -> None:
         self._ring = ring
+        self.may_run_again = may_run_again
+        self.out_of_sync_count = 0
         self.grace_period = grace_period
         self._link_to = link_to
         self.halted = ""
@@ -139,10 +162,18 @@ class Router:
         # The last ring that this router has noticed, and the reactor time at which it did.
         self._last_view = ring.view
         self._changed_at = -inf
+        # The latest ring versions, each with that time.
+        self._versions = deque([(-inf, ring.view.version)], maxlen=RING_VERSIONS_KEPT_COUNT)
         self._client_address = client_address
         self._timeout = timeout
         self.forwarding = Forwarding(
-            link_to, self._retry_later, timeout=timeout, tracer=tracer, is_replica=replicas != 1, clock=clock
+            link_to,
+            self._retry_later,
+            timeout=timeout,
+            tracer=tracer,
+            is_replica=replicas != 1,
+            clock=clock,
+            version_at=self._version_at,
         )
         self.forward_queue = Bundles(self.forwarding, clock, timeout).queue
         self.scatter_gather = ScatterGather(self, link_to, clock, flush or FlushOptions())
@@ -365,7 +396,7 @@ class Router:
         passed: set[int] = set()
 
         def checked(entry: Command, request: list[bytes]) -> bytes:
-            owned = self.owned(store)
+            owned = _NONE_OWNED if session.forwarded and store.level == ASYNC and session.interruption() else self.owned(store)
             if owned is not None or passed:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
                 if not slots and self._uses_one_primary(session) and not _is_for_this_node(entry):
@@ -527,12 +558,18 @@ class Router:
         if new is old:
             return
         self._last_view, self._changed_at = new, self._clock.seconds()
+        self._versions.append((self._changed_at, new.version))
+        self.out_of_sync_count += old.own_id in old.live - new.live
         self.wake()
         # A node that refuses to serve hides all others, which says nothing about them.
         up = new.live | new.syncing
         for node in (old.live | old.syncing) - up if up else ():
             for delay in (0, FORWARD_ABANDON_SECONDS):
                 self._clock.callLater(delay, self._abandon, node)
+
+    def _version_at(self, time: float) -> int:
+        """Return the ring version just before a reactor time; 0 if it is forgotten."""
+        return next((version for since, version in reversed(self._versions) if since < time), 0)
 
     def _abandon(self, node: int) -> None:
         """Stop waiting for the replies of a node that is down and silent. A node that shuts down in order still sends them."""
@@ -602,7 +639,7 @@ class Router:
             merge = partial(task.reply_merged, session.server, join, task.entry, list(parts.values()))
             sink, first = collect_replies(len(parts), merge, task.sink.deadline, task.sink.call), 0
         for index, (node, part) in enumerate(parts.items(), first):
-            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True)
+            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True, lost=task.lost)
             if node == own:
                 here.append(subtask)
             else:
@@ -613,6 +650,9 @@ class Router:
         entries = [task.entry for task in tasks]
         requests = [task.request for task in tasks]
         call = self.bounded(session, tasks[0].sink.call)
+        if (lost := lost_request_of(tasks)) is not None:
+            may_run = partial(self.may_run_again, self._ring.view.own_id, lost)
+            call = run_unless_survived(call, lost, may_run if are_repeatable(session.server, store, requests) else bool)
         session.writes.may_have_written()
 
         def done(replies: list[bytes]) -> None:
@@ -658,11 +698,11 @@ class Router:
             # The store was dropped, so no node will run them.
             refuse(tasks, log.refuses(tasks[0].entry, tasks[0].request))
             return
-        blocking = [task for task in tasks if task.entry.blocks is not None]
-        if blocking and (session.closing or session.is_disconnected()):
-            # The client has timed out meanwhile, and a popped job would be lost.
-            tasks = [task for task in tasks if task.entry.blocks is None]
-            refuse(blocking, "ERR the client has disconnected")
+        unwanted = [task for task in tasks if task.entry.blocks is not None or task.lost is not None]
+        if unwanted and (session.closing or session.is_disconnected()):
+            # The client has timed out. A popped job would be lost, and the client may repeat a lost write itself.
+            tasks = [task for task in tasks if task.entry.blocks is None and task.lost is None]
+            refuse(unwanted, "ERR the client has disconnected")
         if tasks:
             self._dispatch(session, tasks)
 

@@ -154,3 +154,5 @@ class CommandFlag(IntFlag):
     """The commands are an importer's, and see expired keys. Requires feature level 4."""
     POSITIONS = 1 << 5
     """From now on, replies on this link may begin with a position (`hypercache.wire.positions`). Earlier releases ignore it."""
+    RESENT = 1 << 6
+    """A `hypercache.wire._lost_requests.LostRequest` precedes the commands, which may have run there. Requires feature level 6."""

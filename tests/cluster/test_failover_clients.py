@@ -45,7 +45,7 @@ def test_commands_in_flight_to_a_frozen_primary_end_with_the_failover() -> None:
     writer.send("INCR", "n")
     cluster.wait(lambda: reader.replies and writer.replies, FORWARD_TIMEOUT_SECONDS - 1)
     assert reader.replies == [b"1"]
-    assert str(writer.replies[0]).endswith("(it is down); the write may or may not have happened")
+    assert writer.replies == [1]
 
 
 def test_script_load_in_a_forwarded_transaction_replies_with_the_digest() -> None:

@@ -20,7 +20,17 @@ from tests.resp.exchange import EngineClient
 
 FIRST_RELEASE = int(Capability.STAMPS | Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING)
 # These clusters have committed no level.
-BY_LEVEL = {"METADATA", "BACKUPS", "SPLICES", "EXTERNAL_REPLICAS", "REMOTES", "IMPORT_GUARDS", "RELOCATIONS", "STREAM_NUMBERS"}
+BY_LEVEL = {
+    "METADATA",
+    "BACKUPS",
+    "SPLICES",
+    "EXTERNAL_REPLICAS",
+    "REMOTES",
+    "IMPORT_GUARDS",
+    "RELOCATIONS",
+    "RESENT_WRITES",
+    "STREAM_NUMBERS",
+}
 REFUSED = b"-ERR data types other than strings are not supported by cluster member old (2); finish the upgrade first\r\n"
 
 

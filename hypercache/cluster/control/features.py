@@ -68,6 +68,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "EXTERNAL_REPLICAS": Feature("Redis and Valkey replicas", level=5),
     "REMOTES": Feature("standby clusters", level=5),
     "IMPORT_GUARDS": Feature("the guards of an import", level=6),
+    "RESENT_WRITES": Feature("writes that are resent after a failover", level=6),
     "RELOCATIONS": Feature("replicated moves and swaps", level=6),
     "STREAM_NUMBERS": Feature("the delivery counts of Redis for XCLAIM FORCE, and wrapped stream ids in dumps", level=6),
 }

@@ -242,7 +242,7 @@ cdef class NodeBatch:
             forwarding.waiting_bytes -= self.out.size
         replies = response if type(response) is bytes else getattr(response, "replies", None)
         if replies is None:
-            self.forward_queue.fallback.handle_failure(self, response)
+            self.forward_queue.fallback.handle_failure(self, response, number)
             return
         if self.written or self.node in self.forward_queue.failing_nodes:
             forwarding.delivered(self.node, self.session, self.written)

@@ -8,7 +8,8 @@ cdef enum:
     SET_OPERATION = 1
     RECORDS_OPERATION = 6
     UNIT_OPERATION = 9
-    # Position, previous position, settled position and number of parts (`hypercache.changes.units.UnitHead`).
+    # Position, previous position, settled position and number of parts, which precede the begun requests
+    # (`hypercache.changes.units.UnitHead`).
     UNIT_HEAD_BYTES = 28
     # Operation, lengths of store name, key and value, and TTL.
     REPLICATE_HEAD_BYTES = 18
@@ -68,8 +69,10 @@ cdef const uint8_t* batch_in(Frame* frame) noexcept:
     cdef size_t head_size
     if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or ptr[0] not in (UNIT_OPERATION, RECORDS_OPERATION):
         return NULL
-    head_size = UNIT_HEAD_BYTES if ptr[0] == UNIT_OPERATION else 0
-    if hc_u32(ptr + 2) != head_size or frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
+    head_size = hc_u32(ptr + 2)
+    if head_size < UNIT_HEAD_BYTES if ptr[0] == UNIT_OPERATION else head_size != 0:
+        return NULL
+    if frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
         return NULL
     return ptr + REPLICATE_HEAD_BYTES + ptr[1] + head_size
 
@@ -91,7 +94,7 @@ cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
     if target is None or (target.stream is None) != (head_size == 0):
         return False
     if head_size:
-        if not apply_unit(conn, target, hc_u64(ptr + 10), batch, ptr + frame.size, NULL, 0):
+        if not apply_unit(conn, target, ptr, batch, ptr + frame.size, NULL, 0):
             return False
     elif apply_batch(target.store, batch, ptr + frame.size, conn.now_ms + target.skew_ms, target.has_room) >= 0:
         # Python skips the records that were applied.
@@ -114,14 +117,16 @@ cdef bint handle_ack_request(PeerConnection conn, Frame* frame) except -1:
 cdef bint apply_unit(
     PeerConnection conn,
     ApplyTarget target,
-    uint64_t latest_ms,
+    const uint8_t* commit,
     const uint8_t* batch,
     const uint8_t* end,
     IncomingDelta* deltas,
     uint32_t deltas_count,
 ) except -1:
     """Apply a unit if it is next in order and fits without eviction. Otherwise return False, so that Python checks it."""
-    cdef const uint8_t* head = batch - UNIT_HEAD_BYTES
+    cdef size_t head_size = hc_u32(commit + 2)
+    cdef const uint8_t* head = batch - head_size
+    cdef uint64_t latest_ms = hc_u64(commit + 10)
     cdef int64_t first
     cdef bytes data
     cdef uint32_t i
@@ -146,6 +151,7 @@ cdef bint apply_unit(
     data = PyBytes_FromStringAndSize(<const char*>batch, end - batch)
     if first >= 0 and not conn.handler_for(REPLICATE_DATA).finish_unit(conn.peer, data, first, conn.now_ms):
         return False
+    stream.begun = PyBytes_FromStringAndSize(<const char*>head + UNIT_HEAD_BYTES, head_size - UNIT_HEAD_BYTES)
     stream.applied_batch(hc_u64(head), hc_u64(head + 16), target.store.name, data, keys)
     return True
 

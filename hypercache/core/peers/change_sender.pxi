@@ -119,13 +119,13 @@ cdef class ChangeSender:
     """
 
     cdef dict plans, stores
-    cdef object changes, plan_for, route_for, complete_plan, next_round, traced, deletion_of
+    cdef object changes, plan_for, route_for, complete_plan, next_round, traced, deletion_of, begun
     cdef object make_change, make_keys, make_sent
 
     def __cinit__(self, dict stores not None, changes, replicator, traced, deletion_of, make_change, make_keys, make_sent):
         self.changes, self.plans, self.traced, self.deletion_of = changes, changes.plans, traced, deletion_of
         self.plan_for, self.next_round = replicator.plan_for, replicator.next_round
-        self.route_for, self.complete_plan = replicator.route_for, replicator.complete_plan
+        self.route_for, self.complete_plan, self.begun = replicator.route_for, replicator.complete_plan, replicator.begun
         self.stores, self.make_change, self.make_keys, self.make_sent = stores, make_change, make_keys, make_sent
 
     cpdef send_journal(self, Table table, bint requests_acks=False):
@@ -270,9 +270,10 @@ cdef class ChangeSender:
         cdef size_t size, begin = 0
         cdef bint is_shared
         cdef uint32_t number = reserve_numbers(plan)
+        cdef bytearray begun = self.begun.shared
         for sender in plan.recipients:
             builder = plan.builders[0] if plan.targets is None else sender
-            if not number or not sender.can_send(unit_bytes(&builder.batch) + builder.deltas_size):
+            if not number or not sender.can_send(unit_bytes(&builder.batch, begun) + builder.deltas_size):
                 return False
         boxed_position, settled = self.next_round()
         position = boxed_position
@@ -282,7 +283,7 @@ cdef class ChangeSender:
                 sender.add_deltas(plan.store.name, builder.deltas, number)
             elif not builder.batch.count:
                 continue
-            size, previous = unit_bytes(&builder.batch) + builder.deltas_size, sender.window.last_sent
+            size, previous = unit_bytes(&builder.batch, begun) + builder.deltas_size, sender.window.last_sent
             is_shared = plan.targets is None and builder.batch.records.size < LARGE_DATA_BYTES
             if is_shared and source is not None and previous == source_previous:
                 # The frame is the same, including its checksum.
@@ -292,7 +293,9 @@ cdef class ChangeSender:
             else:
                 source, source_previous, begin = sender, previous, sender.conn.complete_size
                 sender.conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
-                begin_unit(&sender.conn.out, &builder.batch, position, previous, settled, len(builder.deltas), table.clock >> 16)
+                begin_unit(
+                    &sender.conn.out, &builder.batch, position, previous, settled, len(builder.deltas), begun, table.clock >> 16
+                )
                 sender.conn.end_with(builder.batch.records.ptr, builder.batch.records.size)
                 keys = self.make_keys(builder.keys, change)
                 sent = self.make_sent(plan.store.name, b"", UNIT_OPERATION, size, boxed_position, change, None, keys)
@@ -380,10 +383,10 @@ cdef bint encode_full_value(RecordBatch* batch, Table table, bytes key, Record* 
     return True
 
 
-cdef inline size_t unit_bytes(RecordBatch* batch) noexcept:
+cdef inline size_t unit_bytes(RecordBatch* batch, bytearray begun) noexcept:
     """Return the payload size of a batch's unit, which contains the store name twice."""
     cdef size_t heads = NUMBERED_BYTES + REPLICATE_HEAD_BYTES + UNIT_HEAD_BYTES + 2 * batch.head.size - BATCH_HEAD_BYTES
-    return heads + batch.deletions.size + batch.records.size
+    return heads + PyByteArray_GET_SIZE(begun) + batch.deletions.size + batch.records.size
 
 
 cdef int begin_unit(
@@ -393,13 +396,14 @@ cdef int begin_unit(
     uint64_t previous,
     uint64_t settled,
     uint32_t parts,
+    bytearray begun,
     uint64_t latest_ms,
 ) except -1:
     """Append the ReplicateData message that commits a unit, up to its records (`hypercache.changes.units.commit_request`)."""
     cdef size_t name_size = batch.head.size - BATCH_HEAD_BYTES
     cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES)
     ptr[0], ptr[1] = UNIT_OPERATION, <uint8_t>name_size
-    hc_put32(ptr + 2, UNIT_HEAD_BYTES)
+    hc_put32(ptr + 2, <uint32_t>(UNIT_HEAD_BYTES + PyByteArray_GET_SIZE(begun)))
     hc_put32(ptr + 6, <uint32_t>(batch.head.size + batch.deletions.size + batch.records.size))
     hc_put64(ptr + 10, latest_ms)
     memcpy(ptr + REPLICATE_HEAD_BYTES, batch.head.ptr + BATCH_HEAD_BYTES, name_size)
@@ -409,6 +413,7 @@ cdef int begin_unit(
     hc_put64(ptr + 16, settled)
     hc_put32(ptr + 24, parts)
     out.size += REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES
+    add(out, PyByteArray_AS_STRING(begun), PyByteArray_GET_SIZE(begun))
     hc_put32(<uint8_t*>batch.head.ptr + 1, batch.count)
     add(out, batch.head.ptr, batch.head.size)
     return add(out, batch.deletions.ptr, batch.deletions.size)

@@ -141,7 +141,7 @@ cdef bint handle_unit_with_deltas(PeerConnection conn, Frame* first) except -1:
     target.replay = conn.handler_for(REPLICATE_DATA).replay_function()
     if target.replay is None:
         return False
-    if not apply_unit(conn, target, hc_u64(frame.body + 10), batch, frame.body + frame.size, deltas, count):
+    if not apply_unit(conn, target, frame.body, batch, frame.body + frame.size, deltas, count):
         return False
     for i in range(count + 1):
         queue_ack(conn, first.exchange + i)

@@ -10,9 +10,10 @@
 # 2. In that branch, call a new function `bint handle_x(PeerConnection conn, Frame* frame) except -1`. It finds the body in `frame`
 # and may respond through `Sender`. It returns False, with nothing done, to fall back to Python.
 
-from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
+from hypercache.limits import BEGUN_WINDOW_COUNT, FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
 
 cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES, RESPONSE_FULL_BYTES = FORWARD_REPLIES_BYTES
+cdef uint32_t BEGUN_WINDOW = BEGUN_WINDOW_COUNT
 
 
 cdef struct Frame:
@@ -395,6 +396,17 @@ cdef class CommandExecutor:
     cdef Engine engine
     cdef bytes store
     cdef uint8_t resp
+    # The table of begun requests, and the offset of the link's number in it; 0 if it has none.
+    cdef bytearray begun
+    cdef size_t begun_at
+
+    cdef inline void record_begun(self, uint32_t number) noexcept:
+        """Record a request that is about to run (`hypercache.replication.stream._begun_requests.BegunRequests.record`)."""
+        cdef uint8_t* latest
+        if self.begun_at:
+            latest = <uint8_t*>PyByteArray_AS_STRING(self.begun) + self.begun_at
+            if <uint32_t>(hc_u32(latest) - number) >= BEGUN_WINDOW:
+                hc_put32(latest, number)
 
     cdef bint serves(self, PeerConnection conn, const uint8_t* head) except -1:
         """Return whether the command handler would return this executor for a message."""
@@ -424,6 +436,8 @@ cdef CommandExecutor executor_for(PeerConnection conn, const uint8_t* head):
     executor = CommandExecutor()
     executor.runner, executor.engine, executor.store, executor.resp = found, found.engine, store, head[1]
     executor.reply_budget, executor.departures = handler.reply_budget, conn.peer.departures
+    if handler.begun is not None:
+        executor.begun, executor.begun_at = handler.begun.table, handler.begun.offset_of(conn.peer)
     executor.engine.refresh_cached_state()
     return executor
 
@@ -443,6 +457,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     executor = executor_for(conn, ptr) if head <= frame.size else None
     if executor is None:
         return False
+    executor.record_begun(frame.exchange)
     engine = executor.engine
     channels = engine.core.fan_out.channels
     sent_count = channels.sent_count

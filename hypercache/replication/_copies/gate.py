@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from hypercache.cluster_state.sharding import has_majority_side
+from hypercache.listeners import Listeners
 from hypercache.replication._copies.rule import Role, Verdict, judge
 from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, swap_floors_in, versions_by_store
 from hypercache.slots import SLOTS, flags_of, hash_tag_of, slot_of
@@ -47,6 +48,7 @@ class CopyGate:
     Attributes:
         discarded: number of stale writes discarded.
         merged: number of writes taken from copies that had diverged.
+        on_merge: called when versions are taken by their stamps, also those of independent keys.
     """
 
     def __init__(
@@ -65,6 +67,7 @@ class CopyGate:
         merges_partitions: bool,
     ) -> None:
         self.discarded = self.merged = 0
+        self.on_merge: Listeners[[]] = Listeners()
         self._keyspace = keyspace
         self._replicator = replicator
         self._ring = replicator.ring
@@ -235,6 +238,8 @@ class CopyGate:
             self._warn_once(node_id, name, _DISCARDED)
         if is_refused or discarded < len(stale):
             return False
+        if taken:
+            self.on_merge()
         if merged:
             self._log_merge(node_id, name, merged)
         self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(name, slot_of(key))})

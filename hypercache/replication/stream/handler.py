@@ -180,10 +180,11 @@ class ReplicateHandler(ReplicationFastPath):
     def _apply_single(self, context: PeerContext, message: ReplicateData, stream: InboundStream | None) -> _Response:
         """Apply a change that is not in a unit."""
         extension, link = context.extension, context.link
-        if stream is not None:
+        if stream is not None and self._inbound is not None:
             if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp if extension else 0):
                 return RETRY_LATER
             stream.torn = True
+            self._inbound.outside_unit(link.node_id)
         # Only members may send batches. A base peer can become a member while its changes wait.
         gate = None if message.operation == _RECORDS else self._non_members
         if gate is not None and (not link.member or (extension is None and gate.is_delaying(message.key))):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from hypercache.changes._relocation_codec import SWAP
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.listeners import Listeners
 from hypercache.replication.stream._limits import UNIT_BACKLOG_MAX_BYTES
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
@@ -52,6 +53,7 @@ class InboundStream:
         boot: the member's boot number when it sent the last unit.
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
+        begun: as in the `UnitHead` of that unit.
         screened: whether each unit must be checked (`hypercache.replication.sync._screening.Gate`).
     """
 
@@ -67,6 +69,7 @@ class InboundStream:
         "_since",
         "_streams",
         "_torn",
+        "begun",
         "boot",
         "expected",
         "position",
@@ -76,6 +79,7 @@ class InboundStream:
     def __init__(self, streams: InboundStreams, boot: int) -> None:
         self.boot = boot
         self.position = self.expected = 0
+        self.begun = b""
         self._torn = True
         self.screened = False
         self._records_request = (0, 0)  # boot and number of the last request of anti-entropy that was applied since the last unit
@@ -154,6 +158,7 @@ class InboundStream:
             self._entries_bytes += len(data) + _ENTRY_BYTES
         # Records may overtake a unit of several parts. They are then newer than it, and only the next unit matches them.
         self.torn, self._records_request = self._records_request > (boot, number), (0, 0)
+        self.begun = head.begun
         self._advance(head.position, head.settled)
 
     def applied_batch(self, position: int, settled: int, store: str, batch: bytes, delta_keys: Iterable[bytes] = ()) -> None:
@@ -224,12 +229,14 @@ class InboundStreams:
         by_node: the streams by node id.
         backlog_bytes: each stream's share of `UNIT_BACKLOG_MAX_BYTES`.
         torn_changes: how often a result of `is_torn` has changed.
+        outside_unit: called with the sender's id for each message with changes that is accepted outside a unit.
     """
 
     def __init__(self) -> None:
         self.by_node: dict[int, InboundStream] = {}
         self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES
         self.torn_changes = 0
+        self.outside_unit: Listeners[[int]] = Listeners()
 
     def of(self, link: PeerLink) -> InboundStream | None:
         """Return the stream from a link's peer, or None if that sends no units."""

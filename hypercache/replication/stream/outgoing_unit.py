@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Keys = list[tuple[bytes, Change]]
 
 _COMMIT_BYTES: Final = 512
-"""Maximum size of a commit, excluding its batch."""
+"""Maximum size of a commit, excluding its batch and its begun requests."""
 
 
 class OutgoingUnit(msgspec.Struct):
@@ -41,6 +41,7 @@ class OutgoingUnit(msgspec.Struct):
     singles: list[tuple[str, bytes, EncodedRequest, int]] = []  # the keys that have a part of their own, with their values' sizes
     fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
     relocations: Relocations = msgspec.field(default_factory=Relocations)
+    begun: bytes = b""  # as in `UnitHead`
 
     @property
     def _next_number(self) -> int:
@@ -62,12 +63,12 @@ class OutgoingUnit(msgspec.Struct):
         batches: list[tuple[str, bytes]] = []
         if not all(self._encode_keys(writer, stores[name], keys, now_ms, batches) for name, keys in self.keys.items()):
             return False
-        fits = bool(batches) and len(batches[-1][1]) + _COMMIT_BYTES <= frame_bytes
+        fits = bool(batches) and len(batches[-1][1]) + len(self.begun) + _COMMIT_BYTES <= frame_bytes
         last_store, last_batch = batches.pop() if fits else ("", b"")
         for name, batch in batches:
             self._add(records_request(name, batch, self._next_number, PART))
         latest = max([stores[name].stamp for name in (*self.keys, *self.floors)], default=0)
-        head = UnitHead(self.position, writer.window.last_sent, settled, len(self.requests))
+        head = UnitHead(self.position, writer.window.last_sent, settled, len(self.requests), self.begun)
         self._add(commit_request(head, milliseconds_of(latest), last_store, last_batch, self._next_number))
         while self.singles:
             writer.note_version(*self.singles.pop())

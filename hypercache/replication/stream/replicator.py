@@ -25,6 +25,7 @@ from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATIO
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream._assumed_bases import AssumedBases
+from hypercache.replication.stream._begun_requests import BegunRequests
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND, SWAP_HINTS_MAX_COUNT
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream.peer_feed import PeerFeed
@@ -40,7 +41,7 @@ from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -118,6 +119,7 @@ class RingReplicator(Sink):
         lost_at: the same by member.
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
+        begun: the forwarded requests whose writes these units may have.
         withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
         keeps_back: returns whether a key that was queued under an earlier ring must not be sent outside a unit.
     """
@@ -172,6 +174,7 @@ class RingReplicator(Sink):
         self._collected: list[_Collected] = []
         # Positions start at the time, so that those of two boots differ.
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
+        self.begun = BegunRequests()
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
         self._assumed_bases = AssumedBases(self._now_ms())
@@ -547,6 +550,15 @@ class RingReplicator(Sink):
             self._collected = []
         else:
             self._queue_collected(plan.senders)
+
+    def follow_features(self, unsupported: Collection[str]) -> None:
+        """Send `begun` with each unit once all members accept it."""
+        was_shared = bool(self.begun.shared)
+        self.begun.shared = bytearray() if "RESENT_WRITES" in unsupported else self.begun.table
+        if self.begun.shared and not was_shared and self._peers:
+            for peer in self._peers.values():
+                peer.want_unit()
+            self.poke()
 
     def next_round(self) -> tuple[int, int]:
         """Return the position for the next units, and the position up to which all members that are in sync have acknowledged."""

@@ -47,6 +47,7 @@ class UnitFeed(Feed):
 
     Args:
         stores: the node's stores by name.
+        begun: returns the table of the forwarded requests that the node has begun (`UnitHead.begun`).
 
     Attributes:
         supported: whether the member's release accepts units.
@@ -54,12 +55,13 @@ class UnitFeed(Feed):
         fallbacks: how often a unit was impossible.
     """
 
-    def __init__(self, stores: Mapping[str, Store], **options: Any) -> None:
+    def __init__(self, stores: Mapping[str, Store], begun: Callable[[], bytes] = bytes, **options: Any) -> None:
         super().__init__(extended=True, **options)
         self.supported = False
         self.frame_bytes = self.framer.max_frame
         self.fallbacks = 0
         self._stores = stores
+        self._begun = begun
         self._mode = _Mode.UNITS
         # Whether a unit is due even without changes.
         self._wants_unit = False
@@ -297,7 +299,15 @@ class UnitFeed(Feed):
         )
         first = reserve(min(len(self.outbox), max_parts) + len(self.floors.queued) + len(relocations.steps) + UNIT_GAP_COUNT)
         unit = OutgoingUnit(
-            position, first, {}, self.floors.pop_all(stores), deque(), max_bytes, max_parts, relocations=relocations
+            position,
+            first,
+            {},
+            self.floors.pop_all(stores),
+            deque(),
+            max_bytes,
+            max_parts,
+            relocations=relocations,
+            begun=self._begun(),
         )
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
             name, keys = popped

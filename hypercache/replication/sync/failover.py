@@ -69,6 +69,7 @@ class FailedNode(msgspec.Struct, eq=False):
     supplied: set[int] = set()  # the replicas for which the keys that they lack were queued
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
+    begun: bytes = b""  # as in the last unit
 
 
 class Failover:
@@ -185,7 +186,7 @@ class Failover:
         if stream is None or (node_id in after.syncing and not self._has_restarted(node_id, stream.boot)):
             # It runs an older release, or it is alive and hands its slots over.
             return
-        failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog())
+        failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog(), begun=stream.begun)
         self.failed[node_id] = failed
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
         failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._warn_of_delay, failed)
@@ -305,7 +306,7 @@ class Failover:
         is_torn = failed.torn or self._has_branch()
         if not supplied and not is_torn:
             failed.lagging.add(peer)
-        return FailoverResponse(failed.position, is_torn, supplied)
+        return FailoverResponse(failed.position, is_torn, supplied, failed.begun)
 
     def _supply(self, failed: FailedNode, peer: int, position: int) -> bool:
         """Queue the keys that a replica at ``position`` lacks. Returns False if they are no longer all known."""

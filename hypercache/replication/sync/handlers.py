@@ -86,6 +86,7 @@ def sync_handlers(
             return False
         if (stream := inbound.of(link)) is not None:
             stream.applied_records(link.boot, (extension and extension.exchange) or 0)
+            inbound.outside_unit(link.node_id)
         return True
 
     return [

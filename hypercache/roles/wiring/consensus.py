@@ -116,8 +116,9 @@ class RaftWiring:
         self._subscribe(machine, sharding)
 
     def _subscribe(self, machine: ClusterMachine, sharding: ShardingWiring) -> None:
-        self.features.changed.subscribe(sharding.replication.changes.follow_features)
-        sharding.replication.changes.follow_features(self.features.unsupported)
+        for follow in (sharding.replication.changes.follow_features, sharding.replication.replicator.follow_features):
+            self.features.changed.subscribe(follow)
+            follow(self.features.unsupported)
 
         def update_ring(before: ControlState, after: ControlState) -> None:
             sharding.ring.applied(after)

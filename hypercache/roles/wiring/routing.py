@@ -110,6 +110,7 @@ class RoutingWiring:
             is_consistent_with=replication.is_consistent_with,
             consistency_inputs=(replication.inbound, replication.copies),
             grace_period=lambda: busy.grace_period(self.fence.stalled_at),
+            may_run_again=replication.lost_writes.may_run_again,
         )
         self.reply_fence = ReplyFence(
             control, ring, self.fence, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall
@@ -222,6 +223,8 @@ class RoutingWiring:
                 after=changes.dispatch_if_changed,
                 serving=self._sharding.serving,
                 timeout=cluster.forward_timeout,
+                begun=self._sharding.replication.replicator.begun,
+                router=self.router,
             ),
         )
         self._sharding.ring.changed.subscribe(self._near.ring_changed, tracking.ring_changed)

@@ -65,10 +65,11 @@ class FailoverResponse(Message, frozen=True, gc=False):
     """Response to FailoverRequest."""
 
     TYPE = 0x27
-    PARTS = (u64("position"), flag("torn"), flag("supplied"))
+    PARTS = (u64("position"), flag("torn"), flag("supplied"), rest("begun"))
     position: int  # as in the request, for the responder
     torn: bool
     supplied: bool  # the requester now has all changes that the responder has
+    begun: bytes = b""  # as in the responder's last unit of the failed primary; empty below feature level 6
 
 
 class PartitionRequest(Message, frozen=True, gc=False):

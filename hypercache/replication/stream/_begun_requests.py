@@ -1,0 +1,73 @@
+"""The latest Command of each member that this node has begun to run. Each unit carries the table (docs/internals/routing.md).
+
+    is_complete u8, then for each member: node id u64, request number u32
+
+A member numbers its requests across all links. The numbers wrap around, so a number *covers* itself and those shortly before it.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Final
+
+from hypercache.limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT, BEGUN_WINDOW_COUNT
+
+if TYPE_CHECKING:
+    from hypercache.net.peers.protocol import PeerLink
+
+_ENTRY: Final = struct.Struct(">QI")
+_NUMBER: Final = struct.Struct(">I")
+_NUMBER_AT: Final = _ENTRY.size - _NUMBER.size
+
+
+class BegunRequests:
+    """The table of one node. The compiled core updates it in place.
+
+    Attributes:
+        table: the encoded table.
+        shared: the table if all members accept it in a unit; otherwise empty.
+    """
+
+    __slots__ = ("_entries", "shared", "table")
+
+    def __init__(self) -> None:
+        self.table = bytearray(b"\1")
+        self.shared = bytearray()
+        self._entries: dict[int, tuple[int, PeerLink]] = {}  # by node id, the offset of its entry and its latest link
+
+    def record(self, link: PeerLink, number: int) -> None:
+        """Record that a member's request is about to run."""
+        offset = self.offset_of(link)
+        if offset and not _covers(_NUMBER.unpack_from(self.table, offset)[0], number):
+            _NUMBER.pack_into(self.table, offset, number)
+
+    def offset_of(self, link: PeerLink) -> int:
+        """Return the offset of a member's number, which is valid as long as the link. It is 0 if the table is full."""
+        offset, earlier = self._entries.get(link.node_id) or (self._make_room(link.last_received), None)
+        if not offset:
+            return 0
+        if earlier is None or earlier.boot != link.boot:
+            self.table[offset : offset + _ENTRY.size] = _ENTRY.pack(link.node_id, 0)
+        self._entries[link.node_id] = offset, link
+        return offset + _NUMBER_AT
+
+    def _make_room(self, now: float) -> int:
+        for node_id, (_, link) in self._entries.items():
+            if link.ended and now - link.last_received > BEGUN_FORGET_SECONDS:
+                return self._entries.pop(node_id)[0]
+        if len(self._entries) < BEGUN_MEMBERS_MAX_COUNT:
+            return len(self.table)
+        self.table[0] = 0
+        return 0
+
+
+def may_have_begun(table: bytes, node_id: int, number: int) -> bool:
+    """Return False if a table proves that its node had not begun a member's request. An empty or malformed one proves nothing."""
+    if len(table) % _ENTRY.size != 1:
+        return True
+    latest = dict(_ENTRY.iter_unpack(table[1:])).get(node_id)
+    return not table[0] if latest is None else _covers(latest, number)
+
+
+def _covers(latest: int, number: int) -> bool:
+    return (latest - number) & 0xFFFFFFFF < BEGUN_WINDOW_COUNT

@@ -1,0 +1,69 @@
+"""Decides whether the writes that a member had forwarded to a failed primary may run again (consistency.md, rule 15).
+
+They may if this node's copy cannot have their effect. Replication sends whole versions of keys, so a merge that comes later picks
+the version of one of the two runs, and never adds them up.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.replication.stream._begun_requests import may_have_begun
+from hypercache.replication.sync.failover import Outcome
+
+if TYPE_CHECKING:
+    from hypercache.replication.stream.inbound import InboundStreams
+    from hypercache.replication.stream.replicator import Ring
+    from hypercache.replication.sync.failover import Failover
+    from hypercache.ring import View
+    from hypercache.wire._lost_requests import LostRequest
+
+
+class LostWrites:
+    """Knows the agreed history of each failover, and whether this node has got changes beyond it. ``boot`` is this node's."""
+
+    def __init__(self, ring: Ring, failover: Failover, inbound: InboundStreams, boot: int) -> None:
+        self._ring = ring
+        self._failover = failover
+        self._boot = boot
+        self._committed = ring.committed
+        self._last_move = self._earlier_move = 0  # the last two ring versions in which a primary may have changed
+        self._merged_version = 0  # the last ring version in which this node has merged a change
+        ring.changed.subscribe(self._ring_changed)
+        inbound.outside_unit.subscribe(self._changed_outside_unit)
+
+    def may_run_again(self, sender: int, lost: LostRequest) -> bool | None:
+        """Return whether the commands of a member's lost request may run here now; None while the failover is pending."""
+        committed = self._ring.committed
+        if lost.node_id == committed.own_id:
+            # A failover follows only if this node has restarted.
+            return False if self._failover.boot_of(lost.node_id) == self._boot and lost.node_id in committed.live else None
+        if self._ring.view is not committed and self._ring.view.live:
+            return False
+        if self._last_move <= lost.version or lost.node_id in self._failover.pending:
+            return None
+        failed = self._failover.failed.get(lost.node_id)
+        if failed is None or failed.outcome is not Outcome.IN_SYNC or any(each.torn for each in failed.responses):
+            return False
+        # A second change of primaries or a merge could have brought the writes here, past the units of the failed primary.
+        if not max(self._earlier_move, self._merged_version + 1) <= lost.version <= failed.view.version:
+            return False
+        tables = (failed.begun, *(each.begun for each in failed.responses))
+        return not any(may_have_begun(table, sender, lost.number) for table in tables)
+
+    def merged(self) -> None:
+        """Record that this node takes a version from a copy that is not in sync."""
+        self._merged_version = self._ring.committed.version
+
+    def _changed_outside_unit(self, sender: int) -> None:
+        # After a failover, a replica in sync may pass on what it has merged. The gate reports the merges from a failed node.
+        if self._failover.failed and sender not in self._failover.failed:
+            self.merged()
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        before, after = self._committed, self._ring.committed
+        self._committed = after
+        if after.version > before.version + 1:
+            self._earlier_move, self._last_move = after.version - 1, after.version
+        elif after is not before and not after.has_same_primaries(before):
+            self._earlier_move, self._last_move = self._last_move, after.version

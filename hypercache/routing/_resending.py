@@ -1,0 +1,72 @@
+"""The writes that may be sent again if a failover has lost them: those with no effect that a failover would not discard."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from hypercache.cluster.control.features import FEATURES
+from hypercache.levels import ASYNC
+from hypercache.resp.execution.batch import parse_batch
+from hypercache.resp.execution.run_as import unwrap_request
+from hypercache.resp.metadata.traits import ASKS_REMOTE, IS_BATCH
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.resp import ServerContext
+    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+_LEAVES_STORE: Final = re.compile(rb"""publish|['"]select['"]""", re.IGNORECASE)
+"""Matches the source of a script that may publish a message or write to another store."""
+
+_COMMAND_NAMES: Final = frozenset((b"publish", b"spublish", b"select"))
+_NAME_MAX_BYTES: Final = max(map(len, _COMMAND_NAMES))
+
+
+def is_resendable(session: Session, entry: Command) -> bool:
+    """Return whether the node or proxy that has forwarded a write leaves the decision to the next primary."""
+    store, has_feature = session.store, session.server.cluster.feature_level() >= FEATURES["RESENT_WRITES"].level
+    return has_feature and store.level == ASYNC and not store.has_vectors and entry.has_keys and not entry.is_async
+
+
+def are_repeatable(server: ServerContext, store: StoreLike, requests: Iterable[list[bytes]]) -> bool:
+    """Return whether commands affect only the keys of a store that never combines two versions. A proxy cannot know that."""
+    return not store.has_vectors and all(_stays_in_store(server, unwrap_request(each)) for each in requests)
+
+
+def _stays_in_store(server: ServerContext, request: list[bytes]) -> bool:
+    entry = server.table.resolve(request)
+    if (
+        entry is None
+        or not entry.accepts(len(request))
+        or entry.is_async
+        or entry.answers_later
+        or entry.flushes
+        or entry.cluster_wide
+        or ASKS_REMOTE in entry.traits
+    ):
+        return False
+    if IS_BATCH in entry.traits:
+        return all(_stays_in_store(server, unwrap_request(each)) for each in parse_batch(request)[1])
+    if "readonly" in entry.flags:
+        return True
+    if not entry.runs_script:
+        return not entry.may_publish and not (entry.databases and entry.databases(request))
+    source = _source_of(server, entry, request[1])
+    names_command = any(len(each) <= _NAME_MAX_BYTES and each.lower() in _COMMAND_NAMES for each in request[3:])
+    return source is not None and not names_command and not _LEAVES_STORE.search(source)
+
+
+def _source_of(server: ServerContext, entry: Command, script: bytes) -> bytes | None:
+    """Return the source of a script or of a function's library; None if this node does not have it."""
+    if entry.name.startswith("evalsha"):
+        found = server.scripting.scripts.get(script)
+        return None if found is None else found.text
+    if not entry.name.startswith("fcall"):
+        return script
+    libraries, name = server.cluster.libraries, script.decode(errors="replace").lower()
+    known = () if libraries is None else libraries.all().values()
+    return next((each.code for each in known if any(function.name.lower() == name for function in each.functions)), None)

@@ -1,0 +1,222 @@
+"""Writes that are in flight to a primary when it fails: they run once at the next primary, or their outcome is unknown."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.slots import slot_of
+from tests.conftest import below_level_6
+from tests.harness.simulated import KEYS, SimulatedCluster
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from tests.harness.simulated import SimulatedClient
+
+pytestmark = [pytest.mark.few_slots, pytest.mark.medium]
+
+INCREMENT = "return redis.call('incr', KEYS[1])"
+
+
+class Scene:
+    """A key with the value 1, its primary, the primary's successor and a third node."""
+
+    def __init__(self, *settings: str, size: int = 3, sharding: str = "on") -> None:
+        self.cluster = cluster = SimulatedCluster(size, *settings)
+        cluster.set_sharding(sharding)
+        cluster.wait(lambda: cluster.state.plan is None)
+        view = cluster.node(1).sharding.ring.view.of("default")
+        self.key = cluster.key_of(2)
+        self.primary, self.successor, self.third = view.holders(slot_of(self.key), 3)
+        assert cluster.ask(self.primary, "SET", self.key, 1) == b"OK"
+        cluster.run(0.1)
+
+    def cut_off(self, *others: int) -> None:
+        """Let the primary receive, but not send to some members."""
+        self.cluster.partition([self.primary], others, one_way=True)
+
+    def replies(self, client: SimulatedClient, count: int = 1) -> list[Any]:
+        self.cluster.wait(lambda: len(client.replies) >= count)
+        return client.replies
+
+    def assert_unknown(self, client: SimulatedClient, count: int = 1) -> None:
+        assert "may or may not" in str(self.replies(client, count)[-1])
+        assert client.is_closed
+
+    def final_values(self) -> set[bytes]:
+        """Repair all faults, and return the value of the key at each node."""
+        cluster = self.cluster
+        cluster.heal()
+        cluster.resume(self.primary)
+        if self.primary not in cluster.running():
+            cluster.start(self.primary)
+        cluster.wait(cluster.world.is_healthy)
+        cluster.run(0.5)
+        return {cluster.node(each).keyspace.stores["default"].get(self.key) for each in (self.primary, self.successor, self.third)}
+
+
+def lose_writes(scene: Scene, entry: int, *commands: Sequence[object]) -> SimulatedClient:
+    """Have the primary run commands, and kill it before it has replicated them or replied."""
+    cluster, client = scene.cluster, scene.cluster.client(entry)
+    scene.cut_off(*(each for each in cluster.world.machines if each != scene.primary))
+    client.send_all(*commands)
+    cluster.wait(lambda: cluster.node(scene.primary).keyspace.stores["default"].get(scene.key) != b"1")
+    cluster.kill(scene.primary, durable=True)
+    cluster.heal()
+    return client
+
+
+@pytest.mark.parametrize("sharding", ["on", "off"])
+@pytest.mark.parametrize("entry", ["successor", "third", "proxy"])
+def test_lost_pipeline_runs_once_and_in_order_although_the_primary_has_logged_it(entry: str, sharding: str) -> None:
+    scene = Scene(sharding=sharding)
+    number = scene.cluster.add_proxy() if entry == "proxy" else getattr(scene, entry)
+    key = scene.key
+    client = lose_writes(scene, number, ("INCR", key), ("GET", key), ("APPEND", key, 0), ("INCR", key))
+    assert scene.replies(client, 4) == [2, b"2", 2, 21]
+    assert scene.final_values() == {b"21"}
+    assert not client.is_closed
+
+
+@pytest.mark.parametrize("entry", ["successor", "third", "proxy"])
+@pytest.mark.parametrize("kind", ["transaction", "eval", "evalsha", "fcall"])
+def test_lost_transaction_or_script_runs_once(kind: str, entry: str) -> None:
+    scene = Scene(sharding="off")
+    cluster, key = scene.cluster, scene.key
+    number = cluster.add_proxy() if entry == "proxy" else getattr(scene, entry)
+    library = "#!lua name=lib\nredis.register_function('bump', function(KEYS) " + INCREMENT + " end)"
+    assert cluster.ask(number, "FUNCTION", "LOAD", library) == b"lib"
+    commands: Any = {
+        "transaction": [("MULTI",), ("INCR", key), ("EVAL", INCREMENT, 1, "other"), ("EXEC",)],
+        "eval": [("EVAL", INCREMENT, 1, key)],
+        "evalsha": [("EVALSHA", cluster.ask(number, "SCRIPT", "LOAD", INCREMENT), 1, key)],
+        "fcall": [("FCALL", "bump", 1, key)],
+    }[kind]
+    assert scene.replies(lose_writes(scene, number, *commands), len(commands))[-1] == ([2, 1] if kind == "transaction" else 2)
+    assert scene.final_values() == {b"2"}
+
+
+def test_write_to_a_frozen_primary_runs_at_its_successor_only() -> None:
+    scene = Scene()
+    client = scene.cluster.client(scene.third)
+    scene.cluster.pause(scene.primary)
+    client.send("INCR", scene.key)
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
+
+
+def test_parts_of_a_split_write_go_to_their_new_primaries() -> None:
+    scene = Scene(size=5)
+    cluster = scene.cluster
+    cluster.fill()
+    cluster.run(0.1)
+    client = cluster.client(scene.third)
+    cluster.pause(scene.primary)
+    client.send("DEL", scene.key, *KEYS)
+    assert scene.replies(client) == [1 + len(KEYS)]
+
+
+def test_write_runs_once_if_the_primary_restarts_before_it_is_suspected() -> None:
+    scene = Scene()
+    client = lose_writes(scene, scene.third, ("INCR", scene.key))
+    scene.cluster.start(scene.primary)
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
+
+
+def test_later_merge_of_the_first_run_does_not_add_to_the_second() -> None:
+    scene = Scene()
+    client = scene.cluster.client(scene.third)
+    scene.cut_off(scene.successor, scene.third)
+    client.send("INCR", scene.key)
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
+
+
+@pytest.mark.parametrize("reached", ["successor", "third"])
+@pytest.mark.parametrize("entry", ["node", "proxy"])
+def test_write_that_one_replica_has_is_not_run_again(reached: str, entry: str) -> None:
+    scene = Scene()
+    cluster, other = scene.cluster, scene.third if reached == "successor" else scene.successor
+    number = cluster.add_proxy() if entry == "proxy" else other
+    client = cluster.client(number)
+    # Only the later requests and units of a link take the compiled path.
+    assert [client.ask("SET", scene.key, 1) for _ in range(2)] == [b"OK"] * 2
+    cluster.run(0.1)
+    scene.cut_off(other, number)
+    client.send("INCR", scene.key)
+    cluster.run(0.05)
+    cluster.kill(scene.primary)
+    cluster.heal()
+    scene.assert_unknown(client)
+    assert scene.final_values() == {b"2"}
+
+
+def test_write_is_not_run_again_after_a_merge_has_brought_it_back() -> None:
+    scene = Scene()
+    cluster, proxy = scene.cluster, scene.cluster.add_proxy()
+    client, store = cluster.client(proxy), cluster.node(scene.successor).keyspace.stores["default"]
+    scene.cut_off(scene.successor, scene.third, proxy)
+    client.send("INCR", scene.key)
+    cluster.wait(lambda: cluster.proxy(proxy).data_path.router.forwarding.retried, step=0.0002)
+    # The resent write waits at the successor until the former primary is back.
+    assert cluster.send(scene.successor, "CLIENT", "PAUSE", 2400, "WRITE") == []
+    cluster.run(0.05)
+    assert not client.replies
+    cluster.heal()
+    cluster.wait(lambda: store.get(scene.key) == b"2")
+    cluster.ask(scene.successor, "CLIENT", "UNPAUSE")
+    scene.assert_unknown(client)
+    assert scene.final_values() == {b"2"}
+
+
+def test_write_that_waits_in_a_replaced_primary_does_not_run_when_its_slots_return() -> None:
+    scene = Scene("cluster.forward_timeout=30")
+    cluster, client = scene.cluster, scene.cluster.client(scene.third)
+    assert cluster.ask(scene.primary, "CLIENT", "PAUSE", 12_000, "WRITE") == b"OK"
+    client.send("INCR", scene.key)
+    cluster.run(0.05)
+    cluster.pause(scene.primary)
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
+    assert cluster.ask(scene.primary, "CLIENT", "UNPAUSE") == b"OK"
+    assert scene.final_values() == {b"2"}
+
+
+@pytest.mark.parametrize(
+    "script", [("redis.call('PUBLISH', 'news', 1) " + INCREMENT,), ("redis.call(ARGV[1], 'news', 1) " + INCREMENT, "publish")]
+)
+def test_script_that_may_have_published_is_not_run_again(script: tuple[str, ...]) -> None:
+    scene = Scene(sharding="off")
+    scene.assert_unknown(lose_writes(scene, scene.third, ("EVAL", script[0], 1, scene.key, *script[1:])))
+
+
+def test_write_of_a_client_that_has_disconnected_is_not_run_again() -> None:
+    scene = Scene()
+    lose_writes(scene, scene.third, ("INCR", scene.key)).close()
+    scene.cluster.wait(lambda: scene.primary not in scene.cluster.node(scene.third).sharding.ring.view.live)
+    scene.cluster.run(0.5)
+    assert scene.final_values() == {b"1"}
+
+
+def test_wait_confirms_a_resent_write() -> None:
+    scene = Scene()
+    client = lose_writes(scene, scene.third, ("INCR", scene.key))
+    assert scene.replies(client).pop() == 2
+    assert [client.ask("WAIT", 1, 1000) for _ in range(2)][-1] == 1
+
+
+def test_outcome_is_unknown_if_no_primary_follows() -> None:
+    scene = Scene("cluster.on_partition=refuse")
+    client = lose_writes(scene, scene.third, ("INCR", scene.key))
+    scene.cluster.kill(scene.successor)
+    scene.assert_unknown(client)
+
+
+@below_level_6
+@pytest.mark.usefixtures("feature_level")
+def test_no_write_is_resent_below_feature_level_6() -> None:
+    scene = Scene()
+    scene.assert_unknown(lose_writes(scene, scene.third, ("INCR", scene.key)))
