@@ -14,7 +14,7 @@ from hypercache.testing.sim.seeds import discard_logs
 
 from .copies_mutants import MUTANTS
 
-RUNS: Final = 40
+RUNS: Final = 150
 _PARTITIONS: Final = CopiesScenario(mode=Mode.ON, faults={"cut_off": 1.0}, every=0.5, groups=10)
 
 SCENARIOS: Final = {
