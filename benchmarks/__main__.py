@@ -18,6 +18,7 @@ NAMES = (
     "commands",
     "deployments",
     "safe_writes",
+    "failover",
     "blocked",
     "pauses",
     "peers",
@@ -63,7 +64,7 @@ _MODULES = {"json": "json_documents"}
     type=click.IntRange(1),
     help="Rounds per median.  "
     "[default: 5; commands, deployments, external_replicas, restart, safe_writes, standby, transfer, workers 3; eviction 15; "
-    "fragmentation, pauses, --quick 1]",
+    "failover, fragmentation, pauses, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -117,6 +118,7 @@ def main(
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
+        "failover": {"only": selection["only"]},
         "fragmentation": {"only": selection["only"]},
         "pauses": {"only": selection["only"], "size": size},
         "peers": selection,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from benchmarks import groups, pysyncobj_group
 from benchmarks.closed_loop import Load, put_for
 from benchmarks.disk import sync_microseconds
-from benchmarks.failover import seconds_without_leader
+from benchmarks.leader_loss import seconds_without_leader
 from benchmarks.report import Row
 
 if TYPE_CHECKING:

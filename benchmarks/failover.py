@@ -1,113 +1,229 @@
-"""Failover time: how long a group confirms no writes after its leader is killed, while clients retry at all members."""
+"""Failover: the longest time in which some key takes no write, for clients of the surviving nodes. Each node fails in turn."""
 
 from __future__ import annotations
 
-import contextlib
-import select
-import socket
+import os
+import signal
+import tempfile
+import threading
 import time
-from typing import TYPE_CHECKING
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import cycle, pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
 
-from benchmarks.dialects import RefusedError
+import click
+import psutil
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from benchmarks.clusters import Cluster, cluster
+from benchmarks.processes import sentinel, wait_for
+from benchmarks.report import Row
+from benchmarks.setups import Setup, create_credentials, installed_peers, node_settings, peer_options, primary_with_replicas
 
 if TYPE_CHECKING:
-    from benchmarks.dialects import Dialect
-    from benchmarks.groups import Group
+    from collections.abc import Callable, Iterator, Sequence
 
-_TRY_EVERY_SECONDS = 0.02
-_GIVE_UP_SECONDS = 1.0
-_LOAD_BEFORE_SECONDS = 0.5
-_DEADLINE_SECONDS = 30.0
+    from benchmarks.processes import Server
+
+ROUNDS_COUNT: Final = 1
+STORES: Final = {
+    "async": "LEVEL async SHARDING on",
+    "unsharded": "LEVEL async SHARDING off",
+    "quorum": "LEVEL quorum",
+    "raft": "LEVEL raft",
+}
+# Each fault's signal, and its target for each store in seconds.
+FAULTS: Final = {
+    "kill": (signal.SIGKILL, (0.5, 1.5, 1.5, 0.5)),
+    "freeze": (signal.SIGSTOP, (1.5, 1.5, 1.5, 1.5)),
+    "stop": (signal.SIGTERM, (0.25, 0.25, 0.25, 0.25)),
+}
+# Sentinel's down-after-milliseconds. A primary without replicas cannot stop its writes in less than 1 s (min-replicas-max-lag).
+SENTINELS: Final = {"defaults": 30_000, "fastest safe settings": 1000}
+OPTIONS: Final = ("tls", "log", "data", "ours", "sentinel")
+_DATA_BYTES: Final = 1 << 30
+_QUICK_DATA_BYTES: Final = 1 << 24
+_DATA_KILL_SECONDS: Final = 0.3
+"""What a kill may take longer with data: Linux frees the memory of a process before it closes its sockets."""
+
+_VALUE: Final = bytes(4096)
+_KEYS: Final = [f"key:{number}" for number in range(16)]
+_WRITE_EVERY_SECONDS: Final = 0.01
+_SETTLE_SECONDS: Final = 3.0
+_NODE_TIMEOUT_SECONDS: Final = 15.0
+_PEER_TIMEOUT_SECONDS: Final = 0.2
+"""A Sentinel client must time out to notice that its primary is frozen."""
 
 
-class _Attempt:
-    """One put on its own connection, so that no other put delays it."""
-
-    def __init__(self, port: int, dialect: Dialect, number: int) -> None:
-        self.sent_at = time.perf_counter()
-        self.socket = socket.create_connection(("127.0.0.1", port), _GIVE_UP_SECONDS)
-        self._dialect = dialect
-        self.socket.sendall(dialect.greeting + dialect.put(number))
-
-    def confirmed(self) -> bool:
-        """Read from the socket, and return whether the put is confirmed.
-
-        Raises:
-            RefusedError, OSError: the put failed, or its outcome is unknown.
-        """
-        data = self.socket.recv(4096)
-        if not data:
-            raise ConnectionError
-        count, answer = self._dialect.received(data)
-        self.socket.sendall(answer)
-        return bool(count)
+def run(rounds: int, quick: bool, only: Sequence[str] = ()) -> list[Row]:
+    """Return the longest pause of each store in each fault, and that of Valkey with Sentinel. ``only`` has faults and `OPTIONS`."""
+    if unknown := [name for name in only if name not in (*FAULTS, *OPTIONS)]:
+        raise click.UsageError(f"There is no part {', '.join(unknown)}, but: {', '.join((*FAULTS, *OPTIONS))}.")
+    faults = [name for name in FAULTS if name in only] or list(FAULTS)
+    systems = {"ours", "sentinel"}.intersection(only) or {"ours", "sentinel"}
+    setup = Setup(3, tls="tls" in only, log="log" in only)
+    size = (_QUICK_DATA_BYTES if quick else _DATA_BYTES) if "data" in only else 0
+    rows: list[Row] = []
+    with tempfile.TemporaryDirectory() as name:
+        create_credentials(setup, Path(name))
+        if "ours" in systems:
+            rows += _our_rows(setup, Path(name), faults, size, [0] if quick else [0, 1, 2] * rounds)
+        if "sentinel" in systems:
+            rows += _sentinel_rows(setup, Path(name), faults, size, rounds, list(SENTINELS)[quick:])
+    return rows
 
 
-def seconds_without_leader(group: Group) -> float:
-    """Kill the leader under light load. Return the time until the first put sent after the kill is confirmed."""
-    leader = group.leader()
-    trying = _Prober(group)
+class _Writer(threading.Thread):
+    """Writes keys in turn, and repeats each write until it succeeds. ``connect`` is called again after each error."""
+
+    def __init__(self, connect: Callable[[], Any]) -> None:
+        super().__init__(daemon=True)
+        self.times: list[float] = []  # of the confirmations
+        self.is_stopped = False
+        self._connect = connect
+
+    def run(self) -> None:
+        """Write until `is_stopped`."""
+        client, keys = None, cycle(_KEYS)
+        key = next(keys)
+        while not self.is_stopped:
+            try:
+                client = client or self._connect()
+                client.set(key, 1)
+            except redis.RedisError:
+                client = None
+            else:
+                self.times.append(time.monotonic())
+                key = next(keys)
+            time.sleep(_WRITE_EVERY_SECONDS)
+
+
+def _longest_pauses(connects: Sequence[Callable[[], Any]], fail: Callable[[], None]) -> list[float]:
+    """Return each client's longest time without a confirmed write, from before a fault until it has written all keys again."""
+    writers = [_Writer(each) for each in connects]
+
+    def write_all_keys() -> None:
+        counts = [len(each.times) + 2 * len(_KEYS) for each in writers]
+        wait_for(lambda: all(len(each.times) > count for each, count in zip(writers, counts, strict=True)), "writing")
+
+    for writer in writers:
+        writer.start()
     try:
-        trying.until(time.perf_counter() + _LOAD_BEFORE_SECONDS, None)
-        killed_at = time.perf_counter()
-        group.kill(leader)
-        confirmed_at = trying.until(killed_at + _DEADLINE_SECONDS, killed_at)
+        write_all_keys()
+        began = [len(each.times) - 1 for each in writers]
+        fail()
+        # A write to another node's key may have to wait later, such as when a lease ends.
+        time.sleep(_SETTLE_SECONDS)
+        write_all_keys()
     finally:
-        trying.end()
-    if confirmed_at is None:
-        raise SystemExit(f"nothing was confirmed within {_DEADLINE_SECONDS:g} s after a leader was killed")
-    group.restart(leader)
-    return confirmed_at - killed_at
+        for writer in writers:
+            writer.is_stopped = True
+    return [max(b - a for a, b in pairwise(each.times[first:])) for each, first in zip(writers, began, strict=True)]
 
 
-class _Prober:
-    """Sends a put every few milliseconds, to each member in turn."""
+def _client(setup: Setup, port: int, timeout: float) -> Any:
+    tls: dict[str, Any] = {"ssl": setup.tls, "ssl_cert_reqs": None, "ssl_check_hostname": False}
+    return redis.Redis(port=port, socket_timeout=timeout, retry=Retry(NoBackoff(), 0), single_connection_client=True, **tls)
 
-    def __init__(self, group: Group) -> None:
-        self._group = group
-        self._poller = select.epoll()
-        self._tries: dict[int, _Attempt] = {}
-        self._number = 0
-        self._next_at = time.perf_counter()
 
-    def until(self, deadline: float, sent_after: float | None) -> float | None:
-        """Send puts until one sent after ``sent_after`` is confirmed, and return that time; None at the deadline."""
-        while (now := time.perf_counter()) < deadline:
-            if now >= self._next_at:
-                self._next_at = now + _TRY_EVERY_SECONDS
-                self._try_next()
-            for number, _ in self._poller.poll(max(0.0, self._next_at - time.perf_counter())):
-                sent_at = self._tries[number].sent_at
-                if self._confirmed(number) and sent_after is not None and sent_at > sent_after:
-                    return time.perf_counter()
-        return None
+def _fill(client: Any, size: int) -> None:
+    for batch in range(size // len(_VALUE) // 256):
+        pipeline = client.pipeline(transaction=False)
+        for number in range(256):
+            pipeline.set(f"data:{batch}:{number}", _VALUE)
+        pipeline.execute()
 
-    def _try_next(self) -> None:
-        for number in [number for number, each in self._tries.items() if time.perf_counter() - each.sent_at > _GIVE_UP_SECONDS]:
-            self._forget(number)
-        self._number += 1
-        with contextlib.suppress(OSError):
-            each = _Attempt(self._group.ports[self._number % len(self._group.ports)], self._group.dialect(), self._number)
-            self._tries[each.socket.fileno()] = each
-            self._poller.register(each.socket, select.EPOLLIN)
 
-    def _confirmed(self, number: int) -> bool:
-        try:
-            confirmed = self._tries[number].confirmed()
-        except (RefusedError, OSError):
-            self._forget(number)
-            return False
-        if confirmed:
-            self._forget(number)
-        return confirmed
+# HyperCache
 
-    def _forget(self, number: int) -> None:
-        each = self._tries.pop(number)
-        self._poller.unregister(each.socket)
-        each.socket.close()
 
-    def end(self) -> None:
-        """Close all connections."""
-        for each in self._tries.values():
-            each.socket.close()
-        self._poller.close()
+def _our_rows(setup: Setup, directory: Path, faults: list[str], size: int, victims: list[int]) -> Iterator[Row]:
+    with cluster(setup.nodes, *node_settings(setup, directory)) as nodes:
+        client = setup.client(nodes.nodes[0])
+        for name, options in STORES.items():
+            client.execute_command("HYPERCACHE.STORE", "CREATE", name, *options.split())
+        _fill(client, size)
+        for fault in faults:
+            number, targets = FAULTS[fault]
+            found = [_fail_node(setup, nodes, nodes.nodes[victim], number) for victim in victims]
+            for store, target in zip(STORES, targets, strict=True):
+                wanted = target + (_DATA_KILL_SECONDS if size and fault == "kill" else 0.0)
+                times = [each[store] for each in found]
+                note = "by node: " + ", ".join(f"{each:.2f}" for each in times)
+                yield Row(f"{fault}, {store}, s", max(times), wanted, max(times) / wanted, 1.0, at_most=True, note=note)
+
+
+def _fail_node(setup: Setup, nodes: Cluster, victim: Server, number: int) -> dict[str, float]:
+    """Send a node a signal, and return the longest pause of each store. Then bring the node back."""
+
+    def connect(node: Server, store: str) -> Any:
+        client = _client(setup, node.port, _NODE_TIMEOUT_SECONDS)
+        client.execute_command("SELECT", store)
+        return client
+
+    wait_for(lambda: all(nodes.page(each, "/health/ready") for each in nodes.nodes), "a node")
+    nodes.settle(setup.nodes)
+    time.sleep(_SETTLE_SECONDS)
+    pairs = [(node, store) for node in nodes.nodes if node is not victim for store in STORES]
+    found = _longest_pauses([partial(connect, *pair) for pair in pairs], partial(os.kill, victim.pid, number))
+    if number == signal.SIGSTOP:
+        os.kill(victim.pid, signal.SIGCONT)
+    else:
+        wait_for(lambda: psutil.Process(victim.pid).status() == psutil.STATUS_ZOMBIE, "the end of a node")
+        nodes.restart(victim)
+    return {name: max(pause for (_, store), pause in zip(pairs, found, strict=True) if store == name) for name in STORES}
+
+
+# Valkey with Sentinel
+
+
+def _sentinel_rows(setup: Setup, directory: Path, faults: list[str], size: int, rounds: int, kinds: list[str]) -> Iterator[Row]:
+    peer, program = next(iter(installed_peers().items()))
+    for fault in faults:
+        for kind in kinds:
+            times = []
+            for _ in range(rounds):
+                with _monitored(setup, directory, program, SENTINELS[kind], size) as (primary, monitor):
+                    times.append(_fail_primary(setup, primary, monitor, FAULTS[fault][0]))
+            wanted = FAULTS[fault][1][1]
+            yield Row(f"{fault}, {peer} with Sentinel, {kind}, s", max(times), wanted, max(times) / wanted, None)
+
+
+@contextmanager
+def _monitored(setup: Setup, directory: Path, program: str, down_after_ms: int, size: int) -> Iterator[tuple[Server, Any]]:
+    """Run a primary, two replicas and three Sentinels. Yield the primary and a client of one Sentinel."""
+    with ExitStack() as stack:
+        servers = stack.enter_context(primary_with_replicas(setup, directory, program))
+        clients = [setup.client(each) for each in servers]
+        _fill(clients[0], size)
+        clients[0].wait(len(servers) - 1, 0)
+        for client in clients if down_after_ms < max(SENTINELS.values()) else ():
+            client.config_set("min-replicas-to-write", 1, "min-replicas-max-lag", 1)
+        options = peer_options(Setup(tls=setup.tls), directory)
+        tls = options[options.index("--tls-cert-file") :] if setup.tls else []
+        monitors = [setup.client(stack.enter_context(sentinel(program, servers[0], down_after_ms, *tls))) for _ in servers]
+
+        def knows_all(monitor: Any) -> bool:
+            found = monitor.sentinel_master("primary")
+            return bool(found["num-slaves"] == found["num-other-sentinels"] == len(servers) - 1)
+
+        wait_for(lambda: all(map(knows_all, monitors)), "Sentinel")
+        time.sleep(_SETTLE_SECONDS)
+        yield servers[0], monitors[0]
+
+
+def _fail_primary(setup: Setup, primary: Server, monitor: Any, number: int) -> float:
+    def port() -> int:
+        return int(monitor.sentinel_get_master_addr_by_name("primary")[1])
+
+    def fail() -> None:
+        if number == signal.SIGTERM:
+            monitor.sentinel_failover("primary")
+            wait_for(lambda: port() != primary.port, "the failover")
+        os.kill(primary.pid, number)
+
+    return _longest_pauses([lambda: _client(setup, port(), _PEER_TIMEOUT_SECONDS)], fail)[0]

@@ -99,6 +99,22 @@ def redis_server(*options: str, program: str = REDIS_PROGRAM, tls: bool = False,
 
 
 @contextlib.contextmanager
+def sentinel(program: str, primary: Server, down_after_ms: int, *tls_options: str) -> Iterator[Server]:
+    """Run one of three Sentinels for a server, which it calls ``primary``."""
+    port = free_port()
+    with tempfile.TemporaryDirectory() as directory:
+        file = Path(directory) / "sentinel.conf"
+        file.write_text(
+            f"sentinel monitor primary 127.0.0.1 {primary.port} 2\nsentinel down-after-milliseconds primary {down_after_ms}\n"
+        )
+        ports = ["--port", "0", "--tls-port", str(port)] if tls_options else ["--port", str(port)]
+        command = [program, str(file), "--sentinel", *ports, "--bind", "127.0.0.1", "--dir", directory, *tls_options]
+        with _running(command, Path(directory) / "log") as process:
+            wait_for(lambda: answers(port), "Sentinel")
+            yield Server("sentinel", process, port)
+
+
+@contextlib.contextmanager
 def memcached(megabytes: int) -> Iterator[Server]:
     """Run memcached with a memory limit, and with one thread because it has one core."""
     port = free_port()
