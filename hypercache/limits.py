@@ -159,6 +159,7 @@ FORWARDS_MAX_COUNT: Final = 65_536
 # Bytes in flight of the forwarded commands that fit into a batch. A single command may exceed the limit.
 FORWARD_MAX_BYTES: Final = 64 * MIB
 
+# The lease that a member is assumed to have until it has recorded its own, and the longest that `cluster.failover_after` gives.
 LEASE_SECONDS: Final = 2.0
 QUORUM_BATCH_BYTES: Final = 256 * KIB
 # Space in a message that is reserved for everything but the largest value.
@@ -234,13 +235,15 @@ RAFT_BLOB_MAX_BYTES: Final = 32 * MIB
 STORE_NAME_MAX_BYTES: Final = 64
 STORE_REPLICAS_MAX_COUNT: Final = 16
 MEMBER_TEXT_MAX_BYTES: Final = 255
+# The default of `cluster.failover_after`. It is the lowest value that lets an idle node sleep for `REST_TICK_SECONDS`.
+FAILOVER_AFTER_SECONDS: Final = 1.2
+# A member that has not recorded that setting may be silent for this long beyond its usual heartbeat interval.
 SUSPICION_PAUSE_SECONDS: Final = 1.0
-# A node that has not run for this long confirms its view before it serves. No shorter silence makes others suspect it.
+# A node that has not run for this long confirms its view before it serves. A low `cluster.failover_after` shortens it.
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it then holds confirmations while it is marked down, or lacks the link to a live member.
 REJOIN_MAX_SECONDS: Final = 3.0
-# Commands that began longer ago than this may have been in progress during a stall. With `STALL_SECONDS` and a heartbeat interval,
-# it must stay below the silence after which a node is suspected.
+# Commands that began longer ago than this may have been in progress during a stall.
 REPLY_DELAY_MS: Final = 250
 # A node whose reactor is late reports to be busy this often, and for this long.
 BUSY_INTERVAL_SECONDS: Final = 0.25

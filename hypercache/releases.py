@@ -23,6 +23,9 @@ FIRST_COMMITTED_LEVEL: Final = 4
 COPY_HISTORIES_LEVEL: Final = 6
 """From this level on, the history of each copy of a slot decides which one wins (docs/internals/copies.md)."""
 
+FAST_FAILOVER_LEVEL: Final = 6
+"""From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
+
 FEATURE_LEVEL_MAX: Final = 255
 """Hello carries a level in one byte."""
 

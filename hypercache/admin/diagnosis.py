@@ -34,6 +34,7 @@ SHARED_SETTINGS: Final = (
         "persistence.fsync",
     ),
     *("cluster.sharding", "cluster.on_partition", "cluster.routing", "cluster.heartbeat", "cluster.max_frame"),
+    "cluster.failover_after",
     *("replication.replicas", "replication.lease", "raft.heartbeat", "raft.election", "raft.voters", "raft.out_after"),
     *("security.auth", "compression.codec", "loading.loader"),
 )

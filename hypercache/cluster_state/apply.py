@@ -34,6 +34,7 @@ from hypercache.cluster_state.commands import (
     ChangeUsers,
     Code,
     ConfirmFailover,
+    ConfirmFence,
     CopyFromRemote,
     CreateStore,
     DropStore,
@@ -53,6 +54,7 @@ from hypercache.cluster_state.commands import (
     ReportAnySlot,
     ReportKeys,
     ReportPlugins,
+    ReportTimeouts,
     ReportUnsaved,
     SetAnchor,
     SetDefaultSharding,
@@ -133,7 +135,7 @@ def may_change_ring(command: Command) -> bool:
 
 _RING_NEUTRAL: Final = (
     *(ChangeUsers, SetUser, DropUser, ChangeLibraries, ChangeMetadata, FlushMetadata),
-    *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings),
+    *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings, ReportTimeouts, ConfirmFence),
 )
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
     AddMember: members.add,
@@ -141,6 +143,8 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     RaiseFeatureLevel: lambda state, command, index, when_ms: feature_level.raise_level(state, command),
     UpdateMember: lambda state, command, index, when_ms: members.update(state, command),
     SetMemberState: lambda state, command, index, when_ms: members.set_state(state, command, when_ms),
+    ConfirmFence: lambda state, command, index, when_ms: members.confirm_fence(state, command),
+    ReportTimeouts: lambda state, command, index, when_ms: members.report_timeouts(state, command),
     RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),
     MemberLevel: lambda state, command, index, when_ms: rings.mark_in_sync(state, command),
     ConfirmFailover: lambda state, command, index, when_ms: failovers.confirm(state, command),

@@ -75,6 +75,24 @@ class SetMemberState(_Command, frozen=True):
     reason: str = ""  # human-readable
     was: MemberState | None = None  # the expected current state; the command is refused on a mismatch. None for any.
     gone: bool = False  # the leaving member is dead; implied if it was down before it began to leave
+    unfenced: bool = False  # the dead member may still serve its unsharded stores, until `ConfirmFence`
+
+
+class ConfirmFence(_Command, frozen=True):
+    """Record that a voter knows a member as down, and that its promises to it have ended. From feature level 6 on."""
+
+    node_id: int
+    voter: int
+    since: int  # its `Member.unfenced_since`; the command has no effect on a mismatch
+
+
+class ReportTimeouts(_Command, frozen=True):
+    """Record how long the others must wait for a boot of a member. From feature level 6 on."""
+
+    node_id: int
+    boot: int
+    failover_ms: int  # see `Member`
+    lease_ms: int
 
 
 class RemoveMember(_Command, frozen=True):
@@ -349,6 +367,8 @@ Command = (
     | EndPlan
     | ForgetRings
     | ReportAnySlot
+    | ConfirmFence
+    | ReportTimeouts
     | ReportKeys
     | RecordImport
 )

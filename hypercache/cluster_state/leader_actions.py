@@ -30,7 +30,7 @@ from hypercache.cluster_state.state import UNITS, MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import workers_among
 from hypercache.cluster_state.zones import choose_voters
 from hypercache.limits import DATABASES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
-from hypercache.releases import FIRST_COMMITTED_LEVEL
+from hypercache.releases import FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -67,6 +67,7 @@ class GroupView(msgspec.Struct, frozen=True):
     progress: Mapping[int, PlanProgress] = {}  # recent progress reports on the current plan
     draining: Collection[int] = frozenset()  # leaving members that own no slots but still serve clients
     announced: Mapping[int, Announcement] = {}  # from the leader itself and from its linked members
+    refusals: Mapping[int, Collection[int]] = {}  # each node whose port is closed, with the nodes that it has refused
 
 
 class ChangeGroup(msgspec.Struct, frozen=True):
@@ -113,13 +114,17 @@ def _forget_rings(state: ControlState, view: GroupView) -> ForgetRings | None:
 def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | MemberLevel | None:
     # Of two members that return together, the one with the later data must serve first.
     for node_id, member in sorted(state.members.items(), key=lambda each: (-each[1].synced_until, each[0])):
+        if member.unfenced_since:
+            # It stays down until the voters have confirmed its fence.
+            continue
         leaves = member.state is MemberState.LEAVING
         if not leaves and member.state not in _BELONGS:
             continue
         suspected = node_id != view.node_id and _majority_suspects(state, view, node_id)
         if suspected and member.is_alive:
-            reporters = state.format_nodes(*sorted(view.suspects[node_id]))
-            return mark_down(member, f"suspected by {reporters}")
+            reason = f"suspected by {state.format_nodes(*sorted(_reporters(view, node_id)))}"
+            command = mark_down(member, f"{reason}; its port is closed" if node_id in view.refusals else reason)
+            return msgspec.structs.replace(command, unfenced=_needs_fence(state, node_id))
         may_return = _may_resume_leaving(state, member) if leaves else member.state is not MemberState.UP
         if not suspected and may_return and _serves(view, policy, member) and not _must_wait(state, view, policy, member):
             if _must_catch_up(state, member):
@@ -170,8 +175,16 @@ def _must_catch_up(state: ControlState, member: Member) -> bool:
 def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bool:
     """Return True if a majority of the other voters that are up suspects the node."""
     others = [voter for voter in view.voters if voter != node_id and not _is_down(state, voter)]
-    reporters = view.suspects.get(node_id, ())
-    return sum(voter in reporters for voter in others) > len(others) // 2
+    return len(_reporters(view, node_id).intersection(others)) > len(others) // 2
+
+
+def _reporters(view: GroupView, node_id: int) -> set[int]:
+    return {*view.suspects.get(node_id, ()), *view.refusals.get(node_id, ())}
+
+
+def _needs_fence(state: ControlState, node_id: int) -> bool:
+    """Return True if a member may go on serving an unsharded store. Reports prove nothing: a firewall or a delay can cause them."""
+    return bool(state.layout.unsharded) and state.in_ring(node_id) and state.feature_level >= FAST_FAILOVER_LEVEL
 
 
 def _serves(view: GroupView, policy: Policy, member: Member) -> bool:

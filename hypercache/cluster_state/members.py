@@ -18,7 +18,16 @@ from hypercache.limits import MAX_NODES_COUNT, MEMBER_TEXT_MAX_BYTES, STORE_REPL
 from hypercache.slots import Placement
 
 if TYPE_CHECKING:
-    from hypercache.cluster_state.commands import AddMember, FoundCluster, RemoveMember, ReportUnsaved, SetMemberState, UpdateMember
+    from hypercache.cluster_state.commands import (
+        AddMember,
+        ConfirmFence,
+        FoundCluster,
+        RemoveMember,
+        ReportTimeouts,
+        ReportUnsaved,
+        SetMemberState,
+        UpdateMember,
+    )
     from hypercache.cluster_state.state import ControlState
 
 _KINDS: Final = (NodeKind.CACHE, NodeKind.PROXY, NodeKind.STORAGE)
@@ -106,6 +115,32 @@ def report_unsaved(state: ControlState, command: ReportUnsaved) -> Effect:
     return Effect(_with(state, msgspec.structs.replace(known, unsaved_since_ms=command.since_ms)))
 
 
+def report_timeouts(state: ControlState, command: ReportTimeouts) -> Effect:
+    """Record the timeouts of a member's current boot."""
+    known = state.members.get(command.node_id)
+    if known is None:
+        return _unknown(state, command.node_id)
+    if known.boot != command.boot:
+        return refused(state, Code.STALE, f"node {known.node_id} has restarted")
+    if min(command.failover_ms, command.lease_ms) < 0 or max(command.failover_ms, command.lease_ms) >= _ID_END:
+        return refused(state, Code.INVALID, "a timeout is out of range")
+    return Effect(_with(state, msgspec.structs.replace(known, failover_ms=command.failover_ms, lease_ms=command.lease_ms)))
+
+
+def confirm_fence(state: ControlState, command: ConfirmFence) -> Effect:
+    """Count a voter. With half of them, no majority supports the member, so its successors may serve its unsharded stores."""
+    known = state.members.get(command.node_id)
+    if known is None:
+        return _unknown(state, command.node_id)
+    if not known.unfenced_since or known.unfenced_since != command.since:
+        # Other voters were faster, or it has restarted.
+        return Effect(state)
+    confirmed = {*known.fenced_by, command.voter}
+    if 2 * len(confirmed.intersection(state.voters)) >= len(state.voters):
+        return Effect(_with(state, msgspec.structs.replace(known, unfenced_since=0, fenced_by=())))
+    return Effect(_with(state, msgspec.structs.replace(known, fenced_by=tuple(sorted(confirmed)))))
+
+
 def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Effect:
     """Change a member's state."""
     known = state.members.get(command.node_id)
@@ -124,7 +159,8 @@ def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Eff
     member = _in_state(known, command.state, command.reason[:MEMBER_TEXT_MAX_BYTES], when_ms)
     # Only the leader names the former state of a leaving member, and it says whether that member is alive.
     gone = command.state is MemberState.LEAVING and (command.gone or not (known.is_alive or command.was is MemberState.LEAVING))
-    return Effect(_with(state, member if member.gone is gone else msgspec.structs.replace(member, gone=gone)))
+    unfenced_since = state.ring_version + 1 if command.unfenced else known.unfenced_since
+    return Effect(_with(state, msgspec.structs.replace(member, gone=gone, unfenced_since=unfenced_since)))
 
 
 def remove(state: ControlState, command: RemoveMember) -> Effect:
@@ -138,6 +174,11 @@ def remove(state: ControlState, command: RemoveMember) -> Effect:
     members = {each: member for each, member in state.members.items() if each != node_id}
     removed = (*(each for each in state.removed if each != node_id), node_id)[-REMOVED_NODES_MAX_COUNT:]
     return Effect(msgspec.structs.replace(state, members=members, removed=removed), forget=(node_id,))
+
+
+def unfenced_members(state: ControlState) -> set[int]:
+    """Return the members that are marked down, but may still serve their unsharded stores."""
+    return {node_id for node_id, member in state.members.items() if member.unfenced_since}
 
 
 def former_selves(state: ControlState, node_id: int) -> list[int]:
@@ -172,6 +213,8 @@ def _newcomer(state: ControlState, command: AddMember, index: int, when_ms: int)
 
 def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect:
     """Update a restarted member's record. Its ring position and its state stay unchanged."""
+    if command.boot != known.boot:
+        known = msgspec.structs.replace(known, failover_ms=0, lease_ms=0, unfenced_since=0, fenced_by=())
     vnodes, configured = _weights(known, command)
     cluster_client_address = command.cluster_client_address
     if cluster_client_address is None:

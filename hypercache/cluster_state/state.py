@@ -106,6 +106,12 @@ class Member(msgspec.Struct, frozen=True):
     unsaved_since_ms: int = 0  # its disk may have keys that were deleted after this Unix time; 0 if it has none
     plugins: tuple[str, ...] = ()  # the names of the store plug-ins that it last reported, sorted
     synced_until: int = 0  # the ring version in which it ceased to be in sync; 0 while it is, and below feature level 6
+    # The silence after which this boot may be replaced, and its longest lease; 0 until it has reported them.
+    failover_ms: int = 0
+    lease_ms: int = 0
+    # The ring version in which it was marked down, while it may still serve its unsharded stores; otherwise 0.
+    unfenced_since: int = 0
+    fenced_by: tuple[int, ...] = ()  # the nodes that have confirmed since then that their promises to it have ended
 
     @property
     def may_vote(self) -> bool:

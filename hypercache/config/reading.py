@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from hypercache.config._timeouts import derive_timeouts
 from hypercache.config.choices import did_you_mean
 from hypercache.config.saved_text import read_text
 from hypercache.config.sections import Settings, secret_names, setting_names
@@ -202,6 +203,10 @@ class _Collector:
                 sections.setdefault(section, {})[key] = typed(name, setting_names()[name], written.value)
             except ConfigurationError as error:
                 self._add_error(written.place, str(error))
+        try:
+            derive_timeouts(sections)
+        except ConfigurationError as error:
+            self._add_error(self._written["cluster.failover_after"].place, str(error))
         defaults = Settings()
         changed = {section: replace(getattr(defaults, section), **content) for section, content in sections.items()}
         origins = {name: written.place for name, written in self._written.items()}

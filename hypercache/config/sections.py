@@ -121,11 +121,30 @@ class ClusterSettings(_Section, frozen=True):
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS
     max_feature_level: Annotated[int, Spec(max=FEATURE_LEVEL_MAX)] = 0
     busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = limits.BUSY_TIMEOUT_SECONDS
+    failover_after: Annotated[float, Spec(unit="seconds", min=0.5)] = limits.FAILOVER_AFTER_SECONDS
+
+    @property
+    def failover_seconds(self) -> float:
+        """`failover_after`, raised if the section was built directly with a slower heartbeat than that allows."""
+        ratio = limits.FAILOVER_AFTER_SECONDS / limits.HEARTBEAT_INTERVAL_SECONDS
+        return max(self.failover_after, round(ratio * self.heartbeat, 2))
+
+    # The next two have upper limits, because members that do not know `failover_after` replace this node after 2 s.
 
     @property
     def suspicion_seconds(self) -> float:
-        """The shortest silence after which a member is suspected."""
-        return self.heartbeat + limits.SUSPICION_PAUSE_SECONDS
+        """The silence after which this node must assume that it is about to be replaced. The margin allows for clock drift."""
+        return min(self.heartbeat + limits.SUSPICION_PAUSE_SECONDS, 0.9 * self.failover_seconds)
+
+    @property
+    def stall_seconds(self) -> float:
+        """The pause after which this node may have been replaced. Its last traffic precedes the pause by up to one heartbeat."""
+        return min(limits.STALL_SECONDS, self.failover_seconds - self.heartbeat)
+
+    @property
+    def busy_seconds(self) -> float:
+        """The interval at which this node reports that it is busy."""
+        return min(limits.BUSY_INTERVAL_SECONDS, self.failover_after / 4.8)
 
 
 class AdminSettings(_Section, frozen=True):
@@ -166,7 +185,7 @@ class ReplicationSettings(_Section, frozen=True):
     replicas: Annotated[int, Spec(min=1, max=limits.STORE_REPLICAS_MAX_COUNT)] = limits.REPLICAS_COUNT
     repair_interval: Annotated[float, Spec(unit="seconds", min=0.1)] = _limits.REPAIR_INTERVAL_SECONDS
     rebalance_rate: Annotated[int, Spec(unit="bytes")] = _limits.REBALANCE_BYTES_PER_SECOND
-    lease: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LEASE_SECONDS
+    lease: Annotated[float, Spec(unit="seconds", min=0.1)] = _limits.DEFAULT_LEASE_SECONDS
     window: Annotated[int, Spec(min=1)] = limits.REPLICATION_WINDOW_COUNT
     window_bytes: Annotated[int, Spec(unit="bytes", min=1024)] = limits.REPLICATION_WINDOW_BYTES
     outbox: Annotated[int, Spec(min=1)] = limits.REPLICATION_OUTBOX_MAX_COUNT

@@ -26,12 +26,18 @@ def _ignore_clock(node_id: int, now_ms: int) -> None:
 
 @implementer(IMessageHandler)
 class HeartbeatHandler:
-    """Responds to Heartbeat. ``on_peer_clock`` is called with the sender's node id and its time in Unix milliseconds."""
+    """Responds to Heartbeat. ``on_peer_clock`` is called with the sender's node id and its time in Unix milliseconds.
+
+    ``promise`` gets the sender's node id, and returns whether the heartbeat postpones the sender's failover.
+    """
 
     message_type = Heartbeat.TYPE
     requires_auth = True
 
-    def __init__(self, on_peer_clock: Callable[[int, int], None] = _ignore_clock) -> None:
+    def __init__(
+        self, on_peer_clock: Callable[[int, int], None] = _ignore_clock, promise: Callable[[int], bool] = lambda _: True
+    ) -> None:
+        self._promise = promise
         self._on_peer_clock = on_peer_clock
 
     def handle(self, context: PeerContext, message: Heartbeat) -> HeartbeatResponse | GenericError:
@@ -40,4 +46,4 @@ class HeartbeatHandler:
         if refusal is not None:
             return refusal
         self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)
-        return HeartbeatResponse(message.timestamp, Status.SUCCESS)
+        return HeartbeatResponse(message.timestamp, Status.SUCCESS if self._promise(message.node_id) else Status.RETRY_LATER)

@@ -20,6 +20,7 @@ from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
 from hypercache.persistence._disk_watch import FULL, DiskState, DiskWatch
 from hypercache.raft import EntryType, Raft, Ready
+from hypercache.raft.candidate import Candidate
 from hypercache.raft.leader import Leader
 from hypercache.raft.log import UNKNOWN_TERM
 from hypercache.raft.ready import PROBE
@@ -29,7 +30,7 @@ from hypercache.raft_driver.applier import EntryApplier, Loaded
 from hypercache.raft_driver.proposals import Proposals
 from hypercache.raft_driver.reads import Reads
 from hypercache.raft_driver.snapshots import Snapshots
-from hypercache.wire.messages import Propose, ReadIndex
+from hypercache.wire.messages import AppendEntries, InstallSnapshot, Propose, ReadIndex
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -121,6 +122,10 @@ class Consensus:
         # While True, ticks accumulate, and must be delivered before any other input to the core.
         self._sleeps = False
         self._seen = self._view()
+        # The latest term whose leader this node has heard, and the last clock times at which it heard that one and an earlier one.
+        # It may have heard one just before its start.
+        self._heard_term = 0
+        self._heard_at = self._heard_earlier_at = clock.seconds()
 
     # Life cycle
 
@@ -197,6 +202,10 @@ class Consensus:
                 message = Propose(message.client_id, message.sequence, message.lowest_unanswered, data)
             elif isinstance(message, ReadIndex):
                 self._deliver_ticks()
+        if isinstance(message, (AppendEntries, InstallSnapshot)) and message.term >= self.raft.term:
+            if message.term > self._heard_term:
+                self._heard_term, self._heard_earlier_at = message.term, self._heard_at
+            self._heard_at = self._clock.seconds()
         try:
             self.raft.step(sender, message, exchange)
         except MalformedMessageError:
@@ -247,6 +256,21 @@ class Consensus:
         self._catch_up()
         self.raft.campaign()
         self.schedule_turn()
+
+    def campaign_if_vacant(self, term: int) -> None:
+        """Start an election, unless the leader of a term may be alive, or an election is under way that may still succeed."""
+        self._catch_up()
+        raft = self.raft
+        is_electing = all(raft.role.votes.values()) if isinstance(raft.role, Candidate) else raft.term > term and raft.vote
+        if raft.promotable and not (self.stopped or raft.has_live_leader or is_electing):
+            self.campaign()
+
+    def quiet_seconds(self) -> float:
+        """Return for how long this node has not helped a leader of an earlier term to confirm a read, not even as that leader."""
+        term, leader, _ = self._seen
+        if leader == self.raft.node_id and term != self.raft.term:
+            return 0.0
+        return float(self._clock.seconds() - (self._heard_earlier_at if self._heard_term == self.raft.term else self._heard_at))
 
     @property
     def leads(self) -> bool:
@@ -305,6 +329,8 @@ class Consensus:
         if view != self._seen:
             leader_changed = self._seen[:2] != view[:2]
             self.leaderships += leader_changed and self.leads
+            if leader_changed and self._seen[1] == raft.node_id:
+                self._heard_at = self._heard_earlier_at = self._clock.seconds()
             self._seen = view
             if leader_changed:
                 self._proposals.leader_changed()

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
+from hypercache.cluster_state.members import unfenced_members
 from hypercache.cluster_state.state import ControlState
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication._copies.branches import BranchWatch
@@ -156,6 +157,7 @@ class Replication:
             has_failed=self._has_failed,
             unmet=lambda store: self.copies.unmet(store),
             unready=lambda store, node_id: self.copies.unready(store, node_id),
+            unfenced=lambda: unfenced_members(state()),
         )
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 
-from hypercache.limits import EXPIRY_TICK_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import EXPIRY_TICK_SECONDS, FAILOVER_AFTER_SECONDS, REST_TICK_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -44,7 +44,8 @@ class Maintenance(Service):
     def startService(self) -> None:
         """Start the periodic task."""
         super().startService()
-        if getattr(self._env.reactor, "alone", False):
+        may_rest = self._env.settings.cluster.failover_after >= FAILOVER_AFTER_SECONDS  # otherwise a rest would be a stall
+        if may_rest and getattr(self._env.reactor, "alone", False):
             # Only if the node has the process to itself: an embedding program sends commands without a socket.
             self._idle_detector.activity = self._activity
         self._task.start(EXPIRY_TICK_SECONDS, now=False)

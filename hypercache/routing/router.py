@@ -31,6 +31,7 @@ from hypercache.resp.session import REPLY_ON
 from hypercache.ring import NO_NODE
 from hypercache.routing._limits import (
     FORWARD_ABANDON_SECONDS,
+    FORWARD_RETRY_FIRST_SECONDS,
     OUTDATED_STATE_SECONDS,
     REDIRECT_DELAY_SECONDS,
     RING_VERSIONS_KEPT_COUNT,
@@ -161,7 +162,7 @@ class Router:
         self._redirect = redirect
         # The last ring that this router has noticed, and the reactor time at which it did.
         self._last_view = ring.view
-        self._changed_at = -inf
+        self._changed_at = self._woken_at = -inf
         # The latest ring versions, each with that time.
         self._versions = deque([(-inf, ring.view.version)], maxlen=RING_VERSIONS_KEPT_COUNT)
         self._client_address = client_address
@@ -673,6 +674,7 @@ class Router:
 
     def wake(self) -> None:
         """Retry the waiting commands immediately, because their slots may have a primary now."""
+        self._woken_at = self._clock.seconds()
         self._retries.wake()
 
     def _retry_later(self, session: Session, tasks: list[CommandTask]) -> None:
@@ -685,6 +687,8 @@ class Router:
         if wait is None:
             refuse(tasks, NO_PRIMARY if self._uses_one_primary(session) else _UNREACHABLE)
         else:
+            # After a `wake`, the new primary is about to serve, so the back-off starts again.
+            wait = min(wait, max(FORWARD_RETRY_FIRST_SECONDS, (self._clock.seconds() - self._woken_at) / 4))
             self._retries.add(wait, partial(self._retry, session, tasks))
 
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:

@@ -12,13 +12,13 @@ from typing import Final, NamedTuple
 class Event(Enum):
     """Something that has happened to this node."""
 
-    STALLED = "stalled"  # it has run no timer for `STALL_SECONDS`
+    STALLED = "stalled"  # it has run no timer for `ClusterSettings.stall_seconds`
     VIEW_DOUBTED = "view doubted"  # it has slots in a replayed state, or has found the leader after it refused to serve
     VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended, and one other node has led all along
     VIEW_REGAINED = "view regained"  # the same, but other nodes may have been without a leader, and served on their own
     CONFIRMATION_FAILED = "confirmation failed"  # no leader has answered such a read
     REJOINED = "rejoined"  # it is marked up and linked to all live members, or has waited long enough for that
-    MAJORITY_SILENT = "majority silent"  # it has not heard a majority of three or more voters for one heartbeat plus 1 s
+    MAJORITY_SILENT = "majority silent"  # a majority of three or more voters may be about to replace it
     MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or no store needs a majority any more
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
@@ -40,7 +40,7 @@ class Event(Enum):
     STOPPING = "stopping"  # it has begun to close its clients, because it shuts down or leaves the cluster
     # These two set no reason. They concern only the commands that were in progress.
     REPLACED = "replaced"  # it has applied a state in which it is marked down
-    LONG_SCRIPT_ENDED = "long script ended"  # the script's writes were not replicated for `STALL_SECONDS`
+    LONG_SCRIPT_ENDED = "long script ended"  # the script's writes were not replicated for as long as a stall
 
 
 class StoreKind(Enum):

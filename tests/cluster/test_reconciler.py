@@ -528,3 +528,18 @@ def test_returning_node_waits_for_its_indexes_while_the_others_are_well(end: str
         other.kill()
     net.run(15)
     assert leader.state.members[returning.node_id].is_in_sync
+
+
+def test_a_late_check_reads_the_sockets_before_it_suspects() -> None:
+    net = three()
+    node, changes = net.nodes[2], []
+    node.reconciler.suspects_changed = changes.append
+    net.run(5)
+    net.mute.add(3)
+    net.until(lambda: node.reconciler.phi(3) > 6)
+    # The node stalls until after the deadline, and its timers run before it reads what has arrived.
+    net.clock.advance(0.2)
+    assert node.reconciler.phi(3) > 8
+    node.last_received[3] = net.clock.seconds()
+    net.run(0.3)
+    assert changes == []

@@ -383,7 +383,7 @@ def test_a_frozen_primary_is_replaced_as_soon_as_its_silence_is_too_long(phase):
     cluster.run(3 + phase)
     primary, other, _ = cluster.roles()
     cluster.pause(primary)
-    cluster.run(2.15)
+    cluster.run(1.3)
     assert cluster.node(other).sharding.ring.primary_of("default") not in (0, primary)
 
 
@@ -391,8 +391,7 @@ def test_clients_are_sent_to_the_successor_of_a_frozen_primary_before_the_failov
     cluster = Sentinels(3, "cluster.sharding=off")
     primary, other, _ = cluster.roles()
     cluster.pause(primary)
-    cluster.run(1.55)
-    assert cluster.named(other) not in (None, primary)
+    cluster.wait(lambda: cluster.named(other) not in (None, primary), 1.1)
     assert cluster.node(other).sharding.ring.primary_of("default") == primary
 
 

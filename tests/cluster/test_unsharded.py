@@ -290,9 +290,7 @@ def test_the_primary_stops_before_the_majority_could_replace_it() -> None:
     cluster = SimulatedCluster(3, "cluster.sharding=off")
     old = cluster.primary()
     cluster.partition([old], [number for number in (1, 2, 3) if number != old])
-    cluster.run(1.51)
-    cluster.node(old).keyspace.before_advance()
-    assert cluster.serving() == []
+    cluster.wait(lambda: cluster.node(old).keyspace.before_advance() or cluster.serving() == [], 1.09)
     assert not any(cluster.node(number).control.status()["members"][old - 1]["suspected_by"] for number in (1, 2, 3))
     cluster.heal()
     cluster.wait(lambda: cluster.serving() == [old])

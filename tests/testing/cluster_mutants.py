@@ -11,16 +11,19 @@ from hypercache.changes import message_builder
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
+from hypercache.cluster.control.reconciler import Reconciler
+from hypercache.cluster.fences.majority_fence import MajorityFence
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.late_requests import LateRequests
-from hypercache.cluster_state import ring_actions
+from hypercache.cluster_state import leader_actions, ring_actions
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication._copies import copies
 from hypercache.replication._copies.branches import BranchWatch
+from hypercache.replication.quorum.model.leases import Durations, Ledger
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
@@ -286,3 +289,45 @@ def a_stopping_node_accepts_the_commands_of_proxies() -> list[Any]:
 @mutant
 def only_the_periodic_check_expires_the_keys_of_raft_stores() -> list[Any]:
     return [patch.object(ReadBarrier, "_indexed", lambda self, failure, done: self._reading.pop(done, None) and done(failure))]
+
+
+# The shortcuts of a failover (docs/internals/failover.md)
+
+
+@mutant
+def a_closed_port_proves_that_a_primary_has_stopped() -> list[Any]:
+    return [patch.object(leader_actions, "_needs_fence", lambda state, node_id: False)]
+
+
+@mutant
+def any_traffic_counts_as_a_promise() -> list[Any]:
+    return [patch.object(MajorityFence, "_is_primary", lambda self: False)]
+
+
+@mutant
+def a_member_that_is_down_gets_promises() -> list[Any]:
+    real = Reconciler.promise
+    return [patch.object(Reconciler, "promise", lambda self, node_id: real(self, node_id) or True)]
+
+
+@mutant
+def all_members_get_the_shortest_timeout() -> list[Any]:
+    real = Reconciler.__init__
+    return [patch.object(Reconciler, "__init__", lambda *given, **named: real(*given, **named | {"failover_after": 0.5}))]
+
+
+@mutant
+def the_leader_forgets_its_grants() -> list[Any]:
+    return [patch.object(Ledger, "granted", lambda self, holder, seconds, now: None)]
+
+
+@mutant
+def a_new_leader_ignores_earlier_leases() -> list[Any]:
+    real = Ledger.end_of_leases
+    return [patch.object(Ledger, "end_of_leases", lambda self, view, durations: real(self, view, {}))]
+
+
+@mutant
+def all_leases_count_as_the_shortest() -> list[Any]:
+    real = Durations.update
+    return [patch.object(Durations, "update", lambda self, recorded, now: real(self, dict.fromkeys(recorded, 0.4), now))]

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
-from hypercache.testing.cluster import scenarios
+from hypercache.testing.cluster import quorum_scenarios, scenarios
 from hypercache.testing.cluster.scenarios import only
 from hypercache.testing.cluster.simulation import simulate_cluster
 from hypercache.testing.sim.seeds import discard_logs
@@ -33,7 +33,23 @@ def incident(name: str) -> scenarios.ClusterScenarioMaker:
 
 RUNS: Final = 16
 SLOW_MOVES: Final = only(every=0.3, weigh=3.0, drain=1.0, slow=4.0)
+REJECTIONS: Final = only(every=0.2, isolate=1.0, rejects=1.0, longest=2.5, singly=True)
 SCENARIOS: Final = {
+    variant(scenarios.firewalls, "cluster.relay=false", weights=(128,) * 3, faults=REJECTIONS, clients=1): (
+        "a_closed_port_proves_that_a_primary_has_stopped",
+        "a_member_that_is_down_gets_promises",
+    ),
+    variant(scenarios.firewalls, weights=(128,) * 3, faults=replace(REJECTIONS, rejects=0.0), clients=1): (
+        "any_traffic_counts_as_a_promise",
+    ),
+    variant(scenarios.firewalls, "cluster.failover_after=3", weights=(128,) * 3, faults=REJECTIONS, own_settings=()): (
+        "all_members_get_the_shortest_timeout",
+    ),
+    variant(quorum_scenarios.leases, "replication.lease=4", faults=replace(REJECTIONS, longest=4.0), keys=8, think=0.05): (
+        "the_leader_forgets_its_grants",
+        "a_new_leader_ignores_earlier_leases",
+        "all_leases_count_as_the_shortest",
+    ),
     scenarios.moves: ("clock_ignores_received_stamps", "deletions_are_not_remembered", "dropped_slots_keep_their_records"),
     variant(scenarios.deaths, faults=only(crash=1.0, singly=True, durable=1.0), flushes=0.05): ("offline_members_miss_flushes",),
     variant(scenarios.moves, ttl=0.8): ("a_deadline_counts_from_the_arrival",),

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
 from hypercache.cluster._limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
+from hypercache.cluster.control._succession import Succession
 from hypercache.cluster.control.boot_barrier import BootBarrier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.departure import Departure
@@ -35,7 +36,7 @@ from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, LogDamagedError, NotLeaderError, StorageError
-from hypercache.limits import JOIN_TIMEOUT_SECONDS, STEP_DOWN_SECONDS
+from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, JOIN_TIMEOUT_SECONDS, STEP_DOWN_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence._disk_watch import WatchedDisk
@@ -49,7 +50,7 @@ from hypercache.releases import FIRST_COMMITTED_LEVEL
 from hypercache.replication.quorum.lease_service import last_control_index
 from hypercache.slots import Placement
 from hypercache.wire import Message, NodeType
-from hypercache.wire.messages import ClusterState, PlanReport, Suspicion
+from hypercache.wire.messages import ClosedPorts, ClusterState, PlanReport, Suspicion
 
 if TYPE_CHECKING:
     import random
@@ -125,6 +126,7 @@ class ControlPlane:
         self._failed = failed
         self._membership: Membership | None = None
         self._reconciler: Reconciler | None = None
+        self._succession: Succession | None = None
         self._ended = False
         self._leader_log = LeaderLog()
         self._resigning: Deferred[None] | None = None
@@ -244,6 +246,8 @@ class ControlPlane:
         self.boot_barrier.stop()
         if self._reconciler is not None:
             self._reconciler.stop()
+        if self._succession is not None:
+            self._succession.stop()
         if self.consensus is not None:
             self.consensus.stop()
         self._links.stop()
@@ -257,6 +261,7 @@ class ControlPlane:
         return [
             *(RaftHandler(request, self._links) for request in SENDERS),
             OneWayHandler(Suspicion, self._suspected),
+            OneWayHandler(ClosedPorts, self._suspected),
             plan_handler(self._reported),
             # Ignored: this node gets the state from the log.
             OneWayHandler(ClusterState),
@@ -267,7 +272,10 @@ class ControlPlane:
         membership = self._membership
         assert membership is not None
         self.consensus = consensus = self._open_group()
-        settings = self._settings
+        settings, cluster = self._settings, self._settings.cluster
+        # A heartbeat that only follows from this node's haste says nothing about members that have recorded no timeout.
+        interval = cluster.heartbeat if cluster.failover_after >= FAILOVER_AFTER_SECONDS else HEARTBEAT_INTERVAL_SECONDS
+        self._succession = Succession(consensus, self.reaches, self._clock)
         self._reconciler = reconciler = Reconciler(
             consensus,
             lambda: self.state,
@@ -278,7 +286,7 @@ class ControlPlane:
             last_received=self.last_received,
             send=self._send,
             policy=Policy(settings.raft.voters, settings.raft.out_after, databases=settings.resp.databases),
-            detector=FailureDetector(interval=settings.cluster.heartbeat),
+            detector=FailureDetector(interval=interval, silence_min=cluster.failover_seconds),
             interval=settings.cluster.heartbeat,
             sharding=Sharding(settings.cluster.sharding),
             zone=membership.facts.zone,
@@ -290,7 +298,12 @@ class ControlPlane:
             is_indexing=lambda: self.is_indexing(),
             is_drained=lambda: self._drained,
             suspects_changed=self._suspects_changed,
+            closed_ports=lambda: (each.node_id for each in membership.members if each.is_port_closed),
+            # With "refuse", sharded stores stop when the leader is lost, which takes up to two election timeouts.
+            failover_after=cluster.failover_seconds if cluster.on_partition == "serve" else 0.0,
+            lease=settings.replication.lease,
         )
+        membership.port_closed.subscribe(reconciler.report_closed_port)
         consensus.changed.subscribe(self._changed)
         consensus.applying.batch_applied.subscribe(self.batch_applied, self._refuse_reused_boot)
         membership.authority = self.admission
@@ -390,6 +403,20 @@ class ControlPlane:
         if self.consensus is None:
             return 0
         return last_control_index(self.consensus.raft.log, self.applied, self.machine.control_index)
+
+    @property
+    def electorate(self) -> tuple[int, ...]:
+        """The voters that have elected the current leader; empty if their reports cannot limit the leases of earlier leaders."""
+        if self.consensus is None:
+            return ()
+        raft = self.consensus.raft
+        is_same = not raft.configuration.joint and raft.log.term_of(raft.log.configuration_index) < raft.term
+        # With `raft.lease`, an earlier leader has granted leases without contact to a majority.
+        return raft.configuration.voters if is_same and not self._settings.raft.lease else ()
+
+    def quiet_seconds(self) -> float:
+        """Return for how long this node has not supported a leader of an earlier term (`Consensus.quiet_seconds`)."""
+        return 0.0 if self.consensus is None else self.consensus.quiet_seconds()
 
     def transfer(self, target: int) -> None:
         """Transfer leadership to another voter (`Consensus.transfer`).
@@ -583,7 +610,13 @@ class ControlPlane:
         """Handle the loss of a link to a member."""
         if self.consensus is not None:
             self.consensus.hung_up(link.node_id)
-            self._log_leadership()
+            self._check_leadership()
+        if self._reconciler is not None:
+            self._reconciler.forget_reports(link.node_id)
+
+    def promise(self, node_id: int) -> bool:
+        """Handle a member's heartbeat (`Reconciler.promise`)."""
+        return self._reconciler is None or self._reconciler.promise(node_id)
 
     def traffic_resumed(self, node_id: int) -> None:
         """Handle a member's first traffic after a silence."""
@@ -608,9 +641,10 @@ class ControlPlane:
         status = group_status(own, name, state, self.consensus, self._reconciler, slots, unreachable)
         return status if self._membership is None else replace(status, recovered=self._membership.recovered)
 
-    def _log_leadership(self) -> None:
-        if self.consensus is None or self.consensus.stopped:
+    def _check_leadership(self) -> None:
+        if self.consensus is None or self.consensus.stopped or self._succession is None:
             return
+        self._succession.check()
         raft = self.consensus.raft
         voters, outgoing = raft.configuration.voters, raft.configuration.outgoing
         unreachable = sorted(each for each in {*voters, *outgoing} if each in self.state.members and not self.reaches(each))
@@ -636,7 +670,7 @@ class ControlPlane:
 
     def _suspects_changed(self, suspects: frozenset[int]) -> None:
         self._report_suspects()
-        self._log_leadership()
+        self._check_leadership()
 
     def _describe_self(self) -> FoundCluster:
         membership = self._membership
@@ -667,7 +701,7 @@ class ControlPlane:
         )
 
     def _changed(self) -> None:
-        self._log_leadership()
+        self._check_leadership()
         if self._resigning is not None and not self.leads and not self._resigning.called:
             self._resigning.callback(None)
         if self._reconciler is not None:
@@ -693,7 +727,7 @@ class ControlPlane:
         if self.consensus is not None:
             self.consensus.step(sender, message, exchange)
 
-    def _suspected(self, link: PeerLink, message: Suspicion) -> None:
+    def _suspected(self, link: PeerLink, message: Suspicion | ClosedPorts) -> None:
         if self._reconciler is not None:
             self._reconciler.suspected(link.node_id, message)
 

@@ -8,6 +8,7 @@ through log entries.
 from __future__ import annotations
 
 from functools import partial
+from math import ceil
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -22,6 +23,7 @@ from hypercache.cluster_state.commands import (
     Code,
     Command,
     ConfirmFailover,
+    ConfirmFence,
     EndPlan,
     ForgetRings,
     FoundCluster,
@@ -31,6 +33,7 @@ from hypercache.cluster_state.commands import (
     ReportAnySlot,
     ReportKeys,
     ReportPlugins,
+    ReportTimeouts,
     ReportUnsaved,
     SetDefaultSharding,
     SetMemberState,
@@ -50,9 +53,9 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
-from hypercache.releases import FIRST_COMMITTED_LEVEL
+from hypercache.releases import FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
 from hypercache.wire import Capability
-from hypercache.wire.messages import SuspectedNode, Suspicion
+from hypercache.wire.messages import ClosedPorts, SuspectedNode, Suspicion
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -67,8 +70,13 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _TIMER_SLACK_SECONDS: Final = 0.001
-_SETTLING_CHECKS: Final = 10
+_LATE_SECONDS: Final = 0.02
+"""If a check is later than this, traffic may be waiting in the sockets."""
+
+_SETTLING_CHECKS: Final = 25
 """How many times per interval a new leader checks whether it has applied the entries of earlier terms."""
+
+_Report = type[Suspicion | ClosedPorts]
 
 
 class Group(Protocol):
@@ -111,8 +119,13 @@ class Reconciler:
         is_indexing: Callable[[], bool] = lambda: False,
         is_drained: Callable[[], bool] = lambda: True,
         suspects_changed: Callable[[frozenset[int]], None] = lambda _: None,
+        closed_ports: Callable[[], Iterable[int]] = tuple,
+        failover_after: float = 0.0,
+        lease: float = 0.0,
     ) -> None:
-        self.suspects: frozenset[int] = frozenset()
+        self.suspects: frozenset[int] = frozenset()  # the members that have been silent for too long
+        self._closed_ports = closed_ports  # returns the members with `Member.is_port_closed`
+        self._timeouts_ms = ceil(failover_after * 1000), ceil(lease * 1000)  # for this node's `ReportTimeouts`
         self._data = data or DataPlane()
         # The nodes' progress on the current rebalancing plan.
         self.plans = PlanReports(
@@ -149,13 +162,15 @@ class Reconciler:
         self._sharding = sharding  # this node's `cluster.sharding`
         self._zone = zone
         self._plugins = plugins  # the names of this node's store plug-ins, sorted
-        self._checked_at = 0.0
+        self._checked_at = self._due_at = 0.0
         self._is_cut_off = False
         self._suspicions_count_from = 0.0  # the clock time from which this node may mark members down
-        self._last_report: tuple[int, frozenset[int]] = (0, frozenset())
-        # Leader state: each member's suspects with the time of the report, and since when each member has been down.
+        # The leader that got this node's last reports, and the kinds of them that were not empty.
+        self._reported_to = 0
+        self._reported: set[_Report] = set()
+        # Leader state: each member's last report of each kind with its time, and since when each member has been down.
         self._term = 0
-        self._reports: dict[int, tuple[float, frozenset[int]]] = {}
+        self._reports: dict[tuple[_Report, int], tuple[float, frozenset[int]]] = {}
         self._down_since: dict[int, float] = {}
         self._draining_since: dict[int, float] = {}
         self._busy = False
@@ -168,7 +183,7 @@ class Reconciler:
 
     def start(self) -> None:
         """Start the periodic check."""
-        self._checked_at = self._clock.seconds()
+        self._checked_at = self._due_at = self._clock.seconds()
         self._periodic.start(self._interval)
 
     def stop(self) -> None:
@@ -183,11 +198,28 @@ class Reconciler:
         if not self._periodic.running:
             return
         if not self._leads:
-            if self._last_report[0] != self._group.raft.leader:
+            if self._reported_to != self._group.raft.leader:
                 # A failover waits for this report.
                 self._report_suspects()
+            if self._fence_confirmation() is not None:
+                self._clock.callLater(0, self.propose_own_update)
         elif self._scheduled is None:
             self._scheduled = self._clock.callLater(0, self._lead_now)
+
+    def report_closed_port(self) -> None:
+        """Let the leader know now that a member's port is closed."""
+        if self._leads:
+            self.schedule_check()
+        elif self._periodic.running:
+            self._report_suspects()
+
+    def promise(self, node_id: int) -> bool:
+        """Promise a member not to report its silence for its timeout from now on. Return False if it is too late for that."""
+        member = self._state().members.get(node_id)
+        if member is not None and member.may_vote and (node_id in self.suspects or not member.is_alive):
+            return False
+        self._detector.record_arrival(node_id, self._clock.seconds())
+        return True
 
     def report_progress(self) -> None:
         """Let the leader know this node's progress on the current plan now."""
@@ -212,14 +244,18 @@ class Reconciler:
         """Whether this process has done anything for which the cluster state could mark it as in sync."""
         return self._has_proposed_sync or self.plans.has_reported
 
-    def suspected(self, sender: int, message: Suspicion) -> None:
+    def suspected(self, sender: int, message: Suspicion | ClosedPorts) -> None:
         """Record a member's suspects. The report counts while this node leads and the sender keeps repeating it."""
         members = self._state().members
         if sender in members:
             suspects = frozenset(node.node_id for node in message.nodes if node.node_id in members)
-            self._reports[sender] = (self._clock.seconds(), suspects)
-            if suspects & self.suspects:
+            self._reports[type(message), sender] = (self._clock.seconds(), suspects)
+            if suspects & (self.suspects | self._refusing()):
                 self.schedule_check()
+
+    def forget_reports(self, sender: int) -> None:
+        """Drop the reports of a member whose link is lost. Their withdrawal may be lost with it."""
+        self._reports = {key: report for key, report in self._reports.items() if key[1] != sender}
 
     def set_cut_off(self, *, is_cut_off: bool) -> None:
         """Record whether this node is cut off from the majority.
@@ -244,13 +280,21 @@ class Reconciler:
 
     def suspicions(self) -> dict[int, frozenset[int]]:
         """Return each suspected node with the nodes that suspect it, from the unexpired reports."""
+        return self._reporters(Suspicion, self.suspects)
+
+    def _refusing(self) -> frozenset[int]:
+        """Return the members whose port is closed, of those that may be replaced early."""
+        members = self._state().members
+        return frozenset(node for node in self._closed_ports() if node in members and members[node].failover_ms)
+
+    def _reporters(self, kind: _Report, own: frozenset[int]) -> dict[int, frozenset[int]]:
         now = self._clock.seconds()
         members = self._state().members
         reporters: dict[int, set[int]] = {}
         # A report outlasts one or two lost successors.
         max_age = max(SUSPICION_REPORT_SECONDS, 3 * self._interval)
-        reports = {sender: nodes for sender, (received_at, nodes) in self._reports.items() if now - received_at <= max_age}
-        for sender, nodes in {**reports, self._group.raft.node_id: self.suspects}.items():
+        reports = {sender: nodes for (each, sender), (at, nodes) in self._reports.items() if each is kind and now - at <= max_age}
+        for sender, nodes in {**reports, self._group.raft.node_id: own}.items():
             for node in nodes & members.keys():
                 reporters.setdefault(node, set()).add(sender)
         return {node: frozenset(senders) for node, senders in reporters.items()}
@@ -278,6 +322,7 @@ class Reconciler:
             progress=self.plans.progress(),
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
             announced=self._announced(),
+            refusals=self._reporters(ClosedPorts, self._refusing()) if now >= self._suspicions_count_from else {},
         )
 
     # Tasks of every node
@@ -286,56 +331,78 @@ class Reconciler:
     def _leads(self) -> bool:
         return self._group.raft.state is State.LEADER
 
-    def _check(self) -> None:
+    def _check(self, *, is_repeat: bool = False) -> None:
         now = self._clock.seconds()
         late = now - self._checked_at - self._interval
         self._checked_at = now
         if late > self._interval:
             # This node itself was stalled, so the silence is no evidence against other nodes.
             self._detector.discount_stall(late)
-        own = self._group.raft.node_id
-        watched = [node_id for node_id in self._state().members if node_id != own]
-        self._detector.watch(watched, now)
-        for node_id in watched:
-            last_received = self._last_received(node_id)
-            if last_received is not None:
-                self._detector.record_arrival(node_id, last_received)
-        before, self.suspects = self.suspects, self._detector.suspects(now)
-        if self.suspects != before:
-            self.suspects_changed(self.suspects)
-        # A failover should not wait for the next periodic check.
-        due_in = self._detector.next_suspicion(now) - now
-        if due_in < self._interval and not (self._extra_check is not None and self._extra_check.active()):
-            self._extra_check = self._clock.callLater(due_in + _TIMER_SLACK_SECONDS, self._check)
+        self._detect(now, is_late=not is_repeat and now > self._due_at + _LATE_SECONDS)
         if self._leads:
-            self._last_report = (0, frozenset())
+            self._reported_to = 0
             self._lead()
         else:
             self._report_suspects()
             self.plans.send(self._group.raft.leader)
             self.propose_own_update()
 
+    def _detect(self, now: float, *, is_late: bool) -> None:
+        """Update the suspects. A late check adds none, and is repeated after the sockets have been read."""
+        detector, own = self._detector, self._group.raft.node_id
+        watched = {node_id: member for node_id, member in self._state().members.items() if node_id != own}
+        detector.watch(watched, now)
+        detector.timeouts = {node_id: member.failover_ms / 1000 for node_id, member in watched.items()}
+        for node_id, member in watched.items():
+            last_received = self._last_received(node_id)
+            # The promises to an unfenced member must end, even if it is heard again.
+            if last_received is not None and not member.unfenced_since:
+                detector.record_arrival(node_id, last_received)
+        before, silent = self.suspects, detector.suspects(now)
+        self.suspects = silent & before if is_late else silent
+        must_repeat = self.suspects != silent
+        if self.suspects != before:
+            self.suspects_changed(self.suspects)
+        # A failover should not wait for the next periodic check.
+        due_in = 0.0 if must_repeat else detector.next_suspicion(now) - now
+        self._due_at = now + min(due_in, self._interval)
+        if due_in < self._interval:
+            if self._extra_check is not None and self._extra_check.active():
+                self._extra_check.cancel()
+            self._extra_check = self._clock.callLater(due_in + _TIMER_SLACK_SECONDS, self._check, is_repeat=must_repeat)
+
     def _report_suspects(self) -> None:
         leader = self._group.raft.leader
-        suspects = self.suspects - {leader}
-        if leader and (suspects or (self._last_report[0] == leader and self._last_report[1])):
-            self._send(leader, Suspicion(tuple(SuspectedNode(node) for node in sorted(suspects))))
-        self._last_report = (leader, suspects)
+        self._reported_to = leader
+        if not leader:
+            return
+        outdated, self._reported = self._reported, set()
+        reports: dict[_Report, frozenset[int]] = {Suspicion: self.suspects - {leader}, ClosedPorts: self._refusing() - {leader}}
+        for kind, nodes in reports.items():
+            if nodes or kind in outdated:
+                self._send(leader, kind(tuple(SuspectedNode(node) for node in sorted(nodes))))
+            if nodes:
+                self._reported.add(kind)
 
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: that it must be failed over; its address for Redis Cluster clients and its zone, which must precede its slots; its
-        configured weight and sharding; its store plug-ins; that it may have any slot; that it has closed its clients, if it is
-        leaving; whether it is in sync; the failovers that it confirms; the stores with keys; and the age of its snapshot.
+        In order: the fences that it confirms; that it must be failed over; its timeouts; its address for Redis Cluster clients and
+        its zone, which must precede its slots; its configured weight and sharding; its store plug-ins; that it may have any slot;
+        that it has closed its clients, if it is leaving; whether it is in sync; the failovers that it confirms; the stores with
+        keys; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
         if known is None or known.boot != own.boot or not known.may_vote or known.state is MemberState.REJOINING:
             return None
+        if (confirmation := self._fence_confirmation()) is not None:
+            return confirmation
         if self._data.has_minority_writes():
             # It must not step down instead: a handover would merge its writes.
             return mark_down(known, "it was cut off from the majority") if self._data.must_fail_over() else None
+        if (known.failover_ms, known.lease_ms) != self._timeouts_ms and state.feature_level >= FAST_FAILOVER_LEVEL:
+            return ReportTimeouts(own.node_id, own.boot, *self._timeouts_ms)
         # An earlier release would ignore the zone, and so lack it after its upgrade.
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None
         if own.cluster_client_address not in (None, known.cluster_client_address) or zone is not None:
@@ -362,6 +429,15 @@ class Reconciler:
         if not known.may_be_primary:
             return None
         return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
+
+    def _fence_confirmation(self) -> ConfirmFence | None:
+        """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones."""
+        state, own = self._state(), self._group.raft.node_id
+        for node_id in sorted(self.suspects & state.members.keys()) if own in state.voters else ():
+            member = state.members[node_id]
+            if member.unfenced_since and own not in member.fenced_by:
+                return ConfirmFence(node_id, own, member.unfenced_since)
+        return None
 
     def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:
         data = self._data
@@ -411,7 +487,7 @@ class Reconciler:
         self._down_since = {node_id: self._down_since.get(node_id, now) for node_id in down}
         draining = (node_id for node_id, member in state.members.items() if _is_draining(state, member))
         self._draining_since = {node_id: self._draining_since.get(node_id, now) for node_id in draining}
-        self._reports = {sender: report for sender, report in self._reports.items() if sender in state.members}
+        self._reports = {key: report for key, report in self._reports.items() if key[1] in state.members}
         if self._busy:
             return
         update = self._member_update(state) or self._data.sick_step_down() or self._own_update(state)
@@ -464,9 +540,14 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
-            is_routine = isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ForgetRings)
+            is_routine = isinstance(
+                command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ConfirmFence | ForgetRings
+            )
             log = _log.debug if is_routine or (isinstance(command, ConfirmFailover) and command.declines) else _log.info
             log("cluster change: {what}", what=_describe(command, self._state()))
+            if isinstance(command, ReportTimeouts) or self._fence_confirmation() is not None:
+                # The next update must not wait for a heartbeat.
+                self.propose_own_update()
         elif isinstance(command, MemberLevel) and command.version and outcome.code is Code.STALE:
             # Another member was faster.
             self.propose_own_update()
@@ -520,6 +601,10 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {node} is at {command.address or 'no address'}, boot {command.boot}"
     if isinstance(command, SetMemberState):
         return f"node {state.format_nodes(command.node_id)} is {command.state} ({command.reason})"
+    if isinstance(command, ConfirmFence):
+        return f"node {state.format_nodes(command.voter)} no longer supports node {state.format_nodes(command.node_id)}"
+    if isinstance(command, ReportTimeouts):
+        return f"node {state.format_nodes(command.node_id)} has reported its timeouts"
     if isinstance(command, RemoveMember):
         return f"node {state.format_nodes(command.node_id)} was removed"
     if isinstance(command, MemberLevel):

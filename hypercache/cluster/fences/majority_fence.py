@@ -1,14 +1,16 @@
 """Detects that this node has no contact to a majority of the voters, before the majority replaces it.
 
-The majority replaces a primary about half a second after the silence that the failure detector tolerates. This fence reports the
-end of that silence, so a queue does not run on both sides of a partition. The node resumes after a linearizable read of the Raft
-log, which shows whether it is still the primary. This relies on timing: it is not a lease.
+A voter that accepts a heartbeat promises not to report the sender's silence for `cluster.failover_after`. The primary of an
+unsharded store serves only while the promises of a majority hold, so a queue does not run on both sides of a partition
+(docs/internals/failover.md). For other nodes, any traffic counts. The node resumes after a linearizable read of the Raft log, which
+shows whether it is still the primary.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from twisted.logger import Logger
 
@@ -18,6 +20,8 @@ from hypercache.serving import Event
 from hypercache.serving.reasons import NO_MAJORITY
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
@@ -27,6 +31,8 @@ if TYPE_CHECKING:
     from hypercache.serving import Serving
 
 _log = Logger()
+_RENEWALS_COUNT: Final = 6
+"""How often an active primary renews its promises within the silence."""
 
 
 class Group(Protocol):
@@ -44,17 +50,48 @@ class Group(Protocol):
 
 
 class MajorityFence:
-    """Sets the reason `NO_MAJORITY` after ``silence`` seconds without traffic from a majority, if some store needs one."""
+    """Sets the reason `NO_MAJORITY` after ``silence`` seconds without traffic from a majority, if some store needs one.
 
-    def __init__(self, group: Group, ring: RingView, serving: Serving, *, clock: IReactorTime, silence: float) -> None:
+    ``request_promise`` is `hypercache.cluster.links.heartbeats.Heartbeats.request_promise`.
+    """
+
+    def __init__(
+        self,
+        group: Group,
+        ring: RingView,
+        serving: Serving,
+        *,
+        clock: IReactorTime,
+        silence: float,
+        request_promise: Callable[[int, Callable[[], None]], None] | None = None,
+    ) -> None:
+        self._request_promise = request_promise
+        self._renewed_at = -inf
+        self._needs_promises = False  # whether this node was the primary of an unsharded store at the last check
         self.valid_until = inf  # the clock time after which `check` must be called before commands run
         self._group = group
         self._ring = ring
         self._serving = serving
         self._clock = clock
         self._silence = silence
-        self._last_contact: dict[int, float] = {}  # by other voter, the time of its last traffic; it outlasts the link
+        self._last_contact: dict[int, float] = {}  # by other voter, the time of its last traffic or promise; it outlasts the link
         self._reading: Deferred[None] | None = None
+
+    def renew(self) -> None:
+        """Request new promises if that is due. Call it several times per second."""
+        now = self._clock.seconds()
+        if self._request_promise is not None and now >= self._renewed_at + self._silence / _RENEWALS_COUNT and self._is_primary():
+            self._renewed_at = now
+            for node in self._group.state.voters:
+                self._request_promise(node, partial(self._promised, node, now))
+
+    def _promised(self, node: int, requested_at: float) -> None:
+        self._last_contact[node] = max(self._last_contact.get(node, -inf), requested_at)
+
+    def _is_primary(self) -> bool:
+        ring = self._ring
+        views = ring.committed.stores.values()
+        return ring.needs_majority and any(view.unsharded and view.primaries[0] == ring.own_id for view in views)
 
     def check(self) -> None:
         """Report that the majority is silent, or confirm the view if it is back. Call it several times per second."""
@@ -86,12 +123,13 @@ class MajorityFence:
     def _contact_until(self) -> float:
         """Return the time at which the majority will have been silent for too long; infinity if that does not matter."""
         if not self._is_needed():
-            self._last_contact = {}
+            self._last_contact, self._needs_promises = {}, False
             return inf
         voters, own, now = self._group.state.voters, self._ring.own_id, self._clock.seconds()
-        self._last_contact = {
-            node: self._group.last_contact(node) or self._last_contact.get(node, now) for node in voters if node != own
-        }
+        # A new primary starts from its last traffic.
+        traffic = {} if self._needs_promises else {node: self._group.last_contact(node) for node in voters}
+        self._last_contact = {node: traffic.get(node) or self._last_contact.get(node, now) for node in voters if node != own}
+        self._needs_promises = self._request_promise is not None and self._is_primary()
         others = len(voters) // 2 + 1 - (own in voters)
         return sorted(self._last_contact.values())[-others] + self._silence if 0 < others <= len(self._last_contact) else inf
 

@@ -21,7 +21,7 @@ from twisted.logger import Logger
 from hypercache.cluster._limits import REPLY_ACKS_SECONDS, STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS
 from hypercache.errors import HyperCacheError
 from hypercache.levels import ASYNC
-from hypercache.limits import BUSY_TIMEOUT_SECONDS, REPLY_DELAY_MS, STALL_SECONDS
+from hypercache.limits import BUSY_TIMEOUT_SECONDS, REPLY_DELAY_MS
 from hypercache.serving import Event
 from hypercache.serving.reasons import CUT_OFF
 
@@ -77,7 +77,7 @@ class ReplyFence:
 
     def script_ended(self, seconds: float) -> None:
         """Note the end of a script that was suspended for ``seconds``. Its writes were not replicated meanwhile."""
-        if seconds > STALL_SECONDS:
+        if seconds > self._stalls.seconds:
             self._serving.record(Event.LONG_SCRIPT_ENDED, self._clock.seconds())
 
     def is_in_doubt(self, session: Session, since_ms: int) -> bool:

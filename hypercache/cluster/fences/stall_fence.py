@@ -53,7 +53,7 @@ class StallFence:
     """Reports stalls of this node to ``serving``, confirms its view, and reports whether it was replaced.
 
     A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. ``grace_period`` returns by how many seconds busy
-    members extend that wait.
+    members extend that wait. A pause of more than ``seconds`` is a stall.
     """
 
     def __init__(
@@ -65,7 +65,9 @@ class StallFence:
         *,
         clock: IReactorTime,
         grace_period: Callable[[], float] = float,
+        seconds: float = STALL_SECONDS,
     ) -> None:
+        self.seconds = seconds
         self.serving = serving
         self.stalls = 0  # stalls after which the view had to be confirmed
         self._log = log
@@ -87,12 +89,13 @@ class StallFence:
     def stalled_at(self) -> float:
         """The clock time at which the last stall ended; the current time if `check` has yet to detect it."""
         now: float = self._clock.seconds()
-        return now if now - self._ticked_at > STALL_SECONDS else self.serving.last(Event.STALLED)
+        return now if now - self._ticked_at > self.seconds else self.serving.last(Event.STALLED)
 
     def tick(self) -> None:
-        """Note that timers run, and so heartbeats are sent. Call it from a timer, at least twice per `STALL_SECONDS`."""
+        """Note that timers run, and so heartbeats are sent. Call it from a timer, more often than every `seconds`."""
         self.check()
         self._ticked_at = self._clock.seconds()
+        self._majority.renew()
         if not self.serving.is_set(VIEW_UNCONFIRMED):
             self._majority.check()
 
@@ -100,7 +103,7 @@ class StallFence:
         """Detect a stall: one long pause, or many commands with no `tick` between them. Call it before commands run."""
         now = self._clock.seconds()
         gap = now - self._ticked_at
-        if gap > STALL_SECONDS and self._ring.committed.other_nodes():
+        if gap > self.seconds and self._ring.committed.other_nodes():
             self._ticked_at = now
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)

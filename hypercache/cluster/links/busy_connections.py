@@ -62,6 +62,7 @@ class BusyConnections:
     Args:
         timeout: for how long the thread reports, in seconds. With 0, this node reports nothing and only handles reports.
         links: returns the links to the members.
+        interval: the seconds between two reports.
 
     Attributes:
         on_busy: called with the id of a member that reports to be busy.
@@ -70,7 +71,10 @@ class BusyConnections:
     message_type = Busy.TYPE
     requires_auth = True
 
-    def __init__(self, *, clock: IReactorTime, timeout: float, links: Callable[[], list[PeerLink]]) -> None:
+    def __init__(
+        self, *, clock: IReactorTime, timeout: float, links: Callable[[], list[PeerLink]], interval: float = BUSY_INTERVAL_SECONDS
+    ) -> None:
+        self._interval = interval
         self.on_busy: Listeners[[int]] = Listeners()
         self._clock = clock
         self._timeout = timeout
@@ -93,7 +97,7 @@ class BusyConnections:
         self._dialer = dialer
         self._reports = reports and bool(self._timeout)
         if self._reports and dialer is not None:
-            self._sender = busy_sender(BUSY_INTERVAL_SECONDS)
+            self._sender = busy_sender(self._interval)
             self._thread = threading.Thread(target=self._sender.run, name="hypercache-busy", daemon=True)
             self._thread.start()
         self._ticked_at = self._clock.seconds()
@@ -121,7 +125,7 @@ class BusyConnections:
 
     def refill(self) -> None:
         """Replace the frames that the thread has sent."""
-        wanted = ceil(self._timeout / BUSY_INTERVAL_SECONDS)
+        wanted = ceil(self._timeout / self._interval)
         for connection in list(self._connections.values()):
             for _ in range(0 if connection.socket is None else wanted - self._sender.queued(connection.socket.fileno())):
                 connection.link.put_frame(Busy.TYPE, PLAIN_HEAD)
@@ -136,12 +140,13 @@ class BusyConnections:
         self._ticked_at = now
         if self._sender is not None:
             self.refill()
-            self._sender.arm((REST_TICK_SECONDS if self._idle_detector.is_on else EXPIRY_TICK_SECONDS) + BUSY_INTERVAL_SECONDS)
+            # An idle node may have been silent for a heartbeat interval already, so it has less time to spare.
+            self._sender.arm(EXPIRY_TICK_SECONDS + (REST_TICK_SECONDS if self._idle_detector.is_on else self._interval))
 
     def report_work(self) -> None:
         """Tell the members on their links that this node has long work that they may be waiting for. Call it while that lasts."""
         now = self._clock.seconds()
-        if self._reports and now >= self._reported_at + BUSY_INTERVAL_SECONDS:
+        if self._reports and now >= self._reported_at + self._interval:
             self._reported_at = now
             for link in filter(_knows_busy, self._links()):
                 link.send(Busy())

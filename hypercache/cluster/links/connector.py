@@ -57,6 +57,11 @@ class Connector:
             reconnector.stop()
         self._reconnectors.clear()
 
+    def redial(self) -> None:
+        """Dial the members without a link now, and not at the next periodic check."""
+        if self._maintenance.running:
+            self._maintain()
+
     def renew(self, link: PeerLink) -> None:
         """Replace an outbound link whose credentials expire soon."""
         for reconnector in self._reconnectors.values():
@@ -110,11 +115,21 @@ class Connector:
                 # Any node is accepted at a seed address.
                 expected_id = 0 if address in self.seeds else node_id
                 reconnector = self._reconnectors[address] = Reconnector(
-                    address, expected_id, self._dialer, self._introduce, partial(self._may_be_absent, address)
+                    address,
+                    expected_id,
+                    self._dialer,
+                    self._introduce,
+                    partial(self._may_be_absent, address),
+                    partial(self._refused, address),
                 )
                 member = self._membership.member(node_id)
                 reconnector.sent_hello = member is not None and member.extended
                 reconnector.start()
+
+    def _refused(self, address: str) -> None:
+        for member in self._membership.members:
+            if member.address == address or member.node_id == self.seeds.get(address):
+                self._membership.refused(member)
 
     def _may_be_absent(self, address: str) -> bool:
         """Return whether it is normal that no node answers at an address: it has stopped or left, or has not started yet.

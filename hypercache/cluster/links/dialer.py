@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, maybeDeferred
 from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
+from twisted.internet.error import ConnectionRefusedError as PortClosedError
 from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
@@ -138,7 +139,9 @@ class Reconnector:
         dialer: Dialer,
         introduce: Callable[[PeerLink, str], Coroutine[Deferred[Any], Any, None]],
         may_be_absent: Callable[[], bool] = lambda: False,
+        on_refusal: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_refusal = on_refusal  # called when no process listens at the address, or a firewall rejects the connection
         self.address = address
         self.link: PeerLink | None = None  # None while disconnected
         self.sent_hello = False  # the peer has sent Hello before, so never fall back to the base protocol
@@ -184,8 +187,10 @@ class Reconnector:
         while True:
             try:
                 link = await self._open()
-            except Exception:  # noqa: BLE001 - any error may be transient
+            except Exception as error:  # noqa: BLE001 - any error may be transient
                 failures += 1
+                if isinstance(error, PortClosedError):
+                    self._on_refusal()
                 # Do not log the first failure: the peer may still be starting.
                 if failures > 1:
                     self._report(Failure())

@@ -12,6 +12,7 @@ from hypercache.errors import RequestError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.wire import Status
 from hypercache.wire.messages import Heartbeat
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.nodes.membership import Membership
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.wire.messages import HeartbeatResponse
 
 LOAD_MAX: Final = 10_000
 
@@ -76,12 +78,26 @@ class Heartbeats:
         """Stop sending heartbeats."""
         self._beat.stop()
 
+    def request_promise(self, node_id: int, granted: Callable[[], None]) -> None:
+        """Send a member a heartbeat now. ``granted`` is called if that has postponed this node's failover."""
+
+        def on_response(response: HeartbeatResponse) -> None:
+            if response.status == Status.SUCCESS:
+                granted()
+
+        link = self._membership.link_to(node_id)
+        if link is not None:
+            link.request(self._message()).addCallbacks(on_response, _unanswered)
+
+    def _message(self) -> Heartbeat:
+        return Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
+
     def _send(self) -> None:
         self._beats += 1
         send_to_all = not self._idle_detector.is_on or not self._beats % REST_HEARTBEATS_COUNT
         if send_to_all:
             self._last_load = self._load()
-        message = Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
+        message = self._message()
         now = self._clock.seconds()
         known, self._silent = self._silent, {}
         for link in self._membership.links():

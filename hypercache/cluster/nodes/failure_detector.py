@@ -3,13 +3,15 @@
 Heartbeat intervals are modelled as a normal distribution with the mean and standard deviation of recent samples. Phi is -log10 of
 the probability that a live node stays silent this long: at phi = 8, one suspicion in 10^8 is false if the model holds. Callers pass
 in the time.
+
+A member that has recorded its `cluster.failover_after` is suspected after exactly that silence, once it has been heard.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from statistics import NormalDist
 from typing import Final
 
@@ -38,10 +40,11 @@ def phi_of(silence: float, mean: float, deviation: float) -> float:
 class _Arrivals:
     """One node's last arrival time and a sliding window of intervals between arrivals."""
 
-    __slots__ = ("estimates", "intervals", "last", "sampled", "squares", "total")
+    __slots__ = ("estimates", "intervals", "is_heard", "last", "sampled", "squares", "total")
 
     def __init__(self, now: float, intervals: Iterable[float], window: int) -> None:
         self.last = self.sampled = now
+        self.is_heard = False
         self.intervals: deque[float] = deque(intervals, window)
         self.estimates = len(self.intervals)  # how many of the oldest intervals are initial estimates instead of samples
         self.total = sum(self.intervals)
@@ -70,7 +73,11 @@ class FailureDetector:
         pause: float = SUSPICION_PAUSE_SECONDS,
         deviation_min: float = SUSPICION_DEVIATION_MIN_SECONDS,
         window: int = SUSPICION_WINDOW_COUNT,
+        silence_min: float = 0.0,
     ) -> None:
+        self.timeouts: Mapping[int, float] = {}  # by node, the seconds of silence that replace the adaptive limit
+        self._silence_min = silence_min  # seconds; the lowest adaptive limit
+        self._deviations = -NormalDist().inv_cdf(10.0**-threshold)  # by how many of them a suspicious silence exceeds the mean
         self._interval = interval  # seconds between heartbeats; the minimum sampled interval
         self._threshold = threshold  # a node is suspected at this phi or above
         # Seconds of silence beyond the mean that are always tolerated, for garbage collection or a slow disk.
@@ -95,10 +102,10 @@ class FailureDetector:
         # Do not sample dense traffic: it does not predict how long an idle node stays silent.
         if interval >= self._interval / 2:
             # Do not sample an outage either.
-            if self._phi(arrivals, now) < self._threshold:
+            if self.phi(node, now) < self._threshold:
                 arrivals.add(max(interval, self._interval))
             arrivals.sampled = now
-        arrivals.last = now
+        arrivals.last, arrivals.is_heard = now, True
 
     def discount_stall(self, seconds: float) -> None:
         """Discount a period during which this node itself was stalled."""
@@ -109,7 +116,7 @@ class FailureDetector:
     def phi(self, node: int, now: float) -> float:
         """Return a node's phi; 0 if it is not monitored."""
         arrivals = self._nodes.get(node)
-        return 0.0 if arrivals is None else self._phi(arrivals, now)
+        return 0.0 if arrivals is None else max(phi_of(now - arrivals.last, *self._model(node)), 0.0)
 
     def suspects(self, now: float) -> frozenset[int]:
         """Return the suspected nodes."""
@@ -117,17 +124,16 @@ class FailureDetector:
 
     def next_suspicion(self, now: float) -> float:
         """Return the time at which the next node becomes suspected if nothing arrives; infinity if there is none."""
-        deviations = -NormalDist().inv_cdf(10.0**-self._threshold)
-        models = ((arrivals.last, *self._model(arrivals)) for arrivals in self._nodes.values())
-        times = (last + mean + deviations * deviation for last, mean, deviation in models)
+        models = ((arrivals.last, *self._model(node)) for node, arrivals in self._nodes.items())
+        times = (last + mean + self._deviations * deviation for last, mean, deviation in models)
         return min((each for each in times if each > now), default=math.inf)
 
-    def _phi(self, arrivals: _Arrivals, now: float) -> float:
-        return max(phi_of(now - arrivals.last, *self._model(arrivals)), 0.0)
-
-    def _model(self, arrivals: _Arrivals) -> tuple[float, float]:
+    def _model(self, node: int) -> tuple[float, float]:
         """Return the mean and the standard deviation of a node's silences."""
+        arrivals, timeout = self._nodes[node], self.timeouts.get(node, 0.0)
+        if timeout and arrivals.is_heard:
+            return timeout / 2, timeout / 2 / self._deviations
         count = len(arrivals.intervals)
         mean = arrivals.total / count
-        deviation = math.sqrt(max(arrivals.squares / count - mean * mean, 0.0))
-        return mean + self._pause, max(deviation, self._deviation_min)
+        deviation = max(math.sqrt(max(arrivals.squares / count - mean * mean, 0.0)), self._deviation_min)
+        return max(mean + self._pause, max(timeout, self._silence_min) - self._deviations * deviation), deviation

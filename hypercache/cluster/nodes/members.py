@@ -45,6 +45,7 @@ class Member(msgspec.Struct):
     link: PeerLink | None = None
     extended: bool = False  # it has sent Hello, so it is never treated as a base peer
     was_cut_off: bool = False  # its last link ended without its Goodbye
+    is_port_closed: bool = False  # its address has refused a connection since then, and it has had no link
 
     @property
     def may_have_failed(self) -> bool:

@@ -91,6 +91,7 @@ class Membership:
         self.adopted: Listeners[[]] = Listeners()  # called when this node has joined a cluster that uses consensus
         self.found_member: Listeners[[]] = Listeners()  # called if the cluster that this node would found exists already
         self.greeted: Listeners[[PeerLink, Hello | HelloReply]] = Listeners()  # called with each authenticated Hello
+        self.port_closed: Listeners[[]] = Listeners()  # called when `Member.is_port_closed` has become true
         self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.nodes.bootstrap`)
         self.authority: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
@@ -418,7 +419,7 @@ class Membership:
             link.lose(DUPLICATE_LINK)
             return
         self._remember_members()
-        member.link = link
+        member.link, member.is_port_closed = link, False
         member.extended = member.extended or link.extended
         link.member = True
         link.when_lost().addCallback(self._lost, member, link)
@@ -433,6 +434,12 @@ class Membership:
             self._watcher.link_up(link)
         else:
             self._replace(replaced, link)
+
+    def refused(self, member: Member) -> None:
+        """Note that a member's port has refused a connection. If its link has broken, its process has most likely died."""
+        if member.link is None and member.was_cut_off and not member.is_port_closed:
+            member.is_port_closed = True
+            self.port_closed()
 
     def renew(self, link: PeerLink) -> None:
         """Handle a link whose credentials expire soon: the dialling side reconnects if it has newer ones."""
@@ -508,6 +515,8 @@ class Membership:
             member.link, member.was_cut_off = None, not link.shutdown.is_received
             _log.info("node {node} at {address} is disconnected", node=_peer_name(link), address=link.address)
             self._watcher.link_down(link)
+            if member.was_cut_off:
+                self._clock.callLater(0, self._connector.redial)
 
     def _replace(self, old: PeerLink, new: PeerLink) -> None:
         """Close a replaced link. If it is still alive, its pending requests complete first."""

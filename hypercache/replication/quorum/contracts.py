@@ -77,6 +77,10 @@ class QuorumNode(Protocol):
         """Return the time on a clock that keeps running while the machine is suspended."""
         ...
 
+    def longest_lease(self) -> float:
+        """Return the longest lease that any node may hold, in seconds."""
+        ...
+
     def holds_lease(self) -> bool:
         """Return True if this node may serve reads right now."""
         ...

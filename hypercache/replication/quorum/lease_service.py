@@ -12,6 +12,7 @@ from hypercache.cluster_state.commands import decode_command
 from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.errors import HyperCacheError, MalformedMessageError
 from hypercache.limits import REQUEST_TIMEOUT_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.raft import EntryType
 from hypercache.raft.sessions import proposal_of
 from hypercache.replication.quorum.model.leases import Grants
@@ -28,11 +29,14 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.raft.log import RaftLog
     from hypercache.replication.quorum.manager import QuorumStores
-    from hypercache.replication.quorum.model.leases import LeaseRound
+    from hypercache.replication.quorum.model.leases import Holder, LeaseRound
 
 _log = Logger()
 _RENEW_FRACTION: Final = 0.6
 """A lease is renewed when at most this fraction of it remains."""
+
+_IDLE_RENEW_FRACTION: Final = 0.25
+"""The same for an idle node, on which a lapse delays no command."""
 
 _RETRY_FRACTION: Final = 0.25
 """An unanswered request is repeated after this fraction of the lease duration."""
@@ -77,6 +81,7 @@ class LeaseService:
     def __init__(self, log: Log, *, seconds: float, clock: IReactorTime) -> None:
         self._log = log
         self._clock = clock
+        self.granted: Listeners[[Holder, float]] = Listeners()  # called with each lease's holder and seconds
         self._grants = Grants(seconds)
         self._responses: dict[int, Deferred[LeaseResponse]] = {}
         self._number = 0
@@ -116,6 +121,7 @@ class LeaseService:
         boots = {node_id: member.boot for node_id, member in state.members.items()}
         for grant in self._grants.grant(confirmed, log.last_control_index, boots):
             if grant.seconds:
+                self.granted((grant.node_id, boots[grant.node_id]), grant.seconds)
                 response = LeaseResponse(Status.SUCCESS, 0, int(grant.seconds * 1000), state.ring_version)
             else:
                 response = LeaseResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, state.ring_version)
@@ -148,7 +154,9 @@ class LeaseRenewer:
         *,
         link_to: Callable[[int], PeerLink | None],
         seconds: float,
+        is_idle: Callable[[], bool] = bool,
     ) -> None:
+        self._is_idle = is_idle
         self._stores = stores
         self._boot = boot
         self._log = log
@@ -156,20 +164,21 @@ class LeaseRenewer:
         self._link_to = link_to
         self._seconds = seconds
         self._requested_at = 0.0
+        self._requested_from = 0
         self._in_flight = False
 
     def renew_if_due(self) -> None:
         """Request a renewal if one is due."""
         stores = self._stores
         now = stores.seconds()
-        if stores.lease.until - now > self._seconds * _RENEW_FRACTION or not stores.registered:
-            return
-        if self._in_flight and now - self._requested_at < self._seconds * _RETRY_FRACTION:
+        fraction = _IDLE_RENEW_FRACTION if self._is_idle() else _RENEW_FRACTION
+        if stores.lease.until - now > self._seconds * fraction or not stores.registered:
             return
         leader = self._log.leader
-        if not leader:
+        is_pending = self._in_flight and leader == self._requested_from
+        if not leader or (is_pending and now - self._requested_at < self._seconds * _RETRY_FRACTION):
             return
-        self._requested_at, self._in_flight = now, True
+        self._requested_at, self._requested_from, self._in_flight = now, leader, True
 
         def on_response(response: Any) -> None:
             if now == self._requested_at:

@@ -34,7 +34,7 @@ from hypercache.replication.quorum._limits import (
 )
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
-from hypercache.replication.quorum.model.leases import Lease
+from hypercache.replication.quorum.model.leases import Durations, Lease
 from hypercache.replication.quorum.model.pending_writes import is_majority
 from hypercache.replication.quorum.model.takeover import SETTLED
 from hypercache.replication.quorum.pause import HandoverPause
@@ -77,7 +77,7 @@ class QuorumStores(Sink):
         boot: this node's boot number.
         link_to: returns the link to a member, or None while it is unreachable.
         clock: the reactor. Its time keeps running while the machine is suspended.
-        lease: the lease duration in seconds; the same on every node.
+        lease: the duration of this node's lease, in seconds.
         timeout: how long a client may wait for a majority, in seconds.
         outbox_max: maximum number of queued keys per replica and store.
         value_max: maximum value size in bytes. A record must fit in one message.
@@ -92,7 +92,9 @@ class QuorumStores(Sink):
         has_majorities: whether a majority of every slot's replicas was reachable at the last check.
         persistence: persists the stores' state across restarts.
         replay: runs a delta on a large value. If None, this node is sent full values.
-        renew_lease: called on every tick while there are stores.
+        lease_durations: the longest lease of each node.
+        renew_lease: called on every tick and after each ring change, while there are stores.
+        leases_ended: called when takeovers have stopped waiting for earlier leases.
         opened: called when the set of stores changes.
     """
 
@@ -116,6 +118,8 @@ class QuorumStores(Sink):
         self.version = 0
         self.registered = False
         self.lease = Lease(lease)
+        self.lease_durations = Durations(max(lease, LEASE_SECONDS))
+        self.leases_ended: Listeners[[]] = Listeners()
         self.stores: dict[str, QuorumStore] = {}
         self.value_max = value_max
         self.has_majorities = False
@@ -157,6 +161,9 @@ class QuorumStores(Sink):
 
     def applied(self, before: ControlState, state: ControlState) -> None:
         """Handle a new cluster state from an entry or snapshot. The ring and the keyspace have already applied it."""
+        if before.members is not state.members or not self.version:
+            recorded = {(each.node_id, each.boot): each.lease_ms / 1000 for each in state.members.values() if each.may_vote}
+            self.lease_durations.update(recorded, self.seconds())
         if state.ring_version == self.version:
             return
         self._withdraw_plans()
@@ -218,6 +225,14 @@ class QuorumStores(Sink):
         self._process_deferred()
         self.pause.ring_changed()
         self.schedule_send()
+        if self.stores:
+            self.call_later(self.renew_lease)
+
+    def end_lease_wait(self, view: int) -> None:
+        """Let the takeovers up to a ring version proceed, because no lease for an older version is valid."""
+        for store in list(self.stores.values()):
+            store.primary.end_lease_wait(view)
+        self.leases_ended()
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Call ``propose``, whose entry may change primaries, at a moment when no write is pending; return its result."""
@@ -295,6 +310,10 @@ class QuorumStores(Sink):
     def seconds(self) -> float:
         """Return the time on a clock that keeps running while the machine is suspended."""
         return float(self._clock.seconds())
+
+    def longest_lease(self) -> float:
+        """Return the longest lease that any node may hold, in seconds."""
+        return self.lease_durations.longest
 
     def holds_lease(self) -> bool:
         """Return True if this node may serve reads right now."""

@@ -152,6 +152,12 @@ class QuorumPrimary:
         self._execute(group, group.changed(acting))
         self._recount(slots)
 
+    def end_lease_wait(self, view: int) -> None:
+        """Stop waiting for earlier leases in the epochs that began up to a ring version."""
+        for epoch, slots in list(self.epoch_groups.items()):
+            if epoch.phase not in SETTLED and epoch.acting.epoch <= view:
+                self.deliver(epoch, slots, lambda each: each.end_lease_wait(self.now()))
+
     def step_down(self, slots: Iterable[int]) -> None:
         """Step down as the primary of slots."""
         removed = set(slots)

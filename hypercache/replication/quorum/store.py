@@ -156,7 +156,7 @@ class QuorumStore:
         primary.step_down(slots_in(had & ~stays))
         self._continue_epochs(before, view)
         now = self._node.seconds()
-        leases_end = successor_wait(now, self._lease)
+        leases_end = successor_wait(now, self._node.longest_lease())
         if before is None and not (is_new and unsettled is None):
             self._flush_epoch, self._flush_leases_end = version, leases_end
         takeovers: dict[tuple[Acting, float, tuple[int, int] | None], list[int]] = {}

@@ -65,6 +65,8 @@ class Group(NamedTuple):
 class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
+    ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
+
     Attributes:
         sharded: the group of all stores that have none of their own.
         changed: callbacks, called when the result of `waiting_of` changes, unless a ring change notification is about to follow.
@@ -84,7 +86,10 @@ class SyncGroups:
         has_failed: Callable[[], bool] = bool,
         unmet: Callable[[str], int | None] = lambda store: None,
         unready: Callable[[str, int], int] = lambda store, node_id: 0,
+        unfenced: Callable[[], set[int]] = set,
     ) -> None:
+        self._unfenced = unfenced
+        self._rivals: dict[str, set[int]] = {}  # by unsharded store, the unfenced members that may be serving it
         self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
         self.caught_up: Listeners[[]] = Listeners()
@@ -185,9 +190,25 @@ class SyncGroups:
         self._holding_unsharded = holding
         self._update_holds()
 
+    def fences_changed(self) -> None:
+        """Apply a change in the result of ``unfenced``."""
+        unfenced = self._unfenced()
+        self._rivals = {name: nodes & unfenced for name, nodes in self._rivals.items()}
+        self._update_holds()
+        self.publish()
+
+    def _find_rivals(self, name: str, old: View, new: View, unfenced: set[int]) -> set[int]:
+        """Return the unfenced members that may be serving a store. Call it before the store's group follows a ring change."""
+        before = self._rings[name].view
+        if not before.unsharded or new.version > old.version + 1:
+            return unfenced
+        return unfenced & {before.primaries[0], *self._separate[name].handover.by_source(), *self._rivals.get(name, ())}
+
     def _must_hold(self, group: Group) -> bool:
         view = group.ring.view
-        return self._holding_unsharded and view.exclusive and view.primaries[0] == view.own_id
+        has_rival = any(nodes and self._separate.get(name) is group for name, nodes in self._rivals.items())
+        must_wait = (self._holding_unsharded and view.exclusive) or (has_rival and view.unsharded)
+        return must_wait and view.primaries[0] == view.own_id
 
     def _update_holds(self) -> None:
         for group in self._separate.values():
@@ -262,6 +283,8 @@ class SyncGroups:
             ring = self._rings[name] = StoreRing(self._ring, name, old)
             group = self._separate[name] = self._new_group(ring, name)
             group.handover.inherit(self.sharded.handover)
+        unfenced = self._unfenced()
+        self._rivals = {name: self._find_rivals(name, old, new, unfenced) for name in self._separate} if unfenced else {}
         for ring in self._rings.values():
             ring.update()
         for name in added if self._started else ():

@@ -122,10 +122,12 @@ class ClusterPort:
         self.withheld_capabilities = 0  # not announced, although this release has them; set before `join`
         self._endpoint_for = endpoint_for
         self.metrics = MessageMetrics(plugins.schema)
-        self._router = Router(plugins.schema, [HeartbeatHandler(on_peer_clock), SchemaHandler(plugins.schema)])
+        self._router = Router(plugins.schema, [HeartbeatHandler(on_peer_clock, self._promise), SchemaHandler(plugins.schema)])
         if replication is not None and applier is not None:
             self.add_handler(*replication.handlers(applier))
-        self.busy = BusyConnections(clock=reactor, timeout=settings.cluster.busy_timeout, links=self.links)
+        self.busy = BusyConnections(
+            clock=reactor, timeout=settings.cluster.busy_timeout, links=self.links, interval=settings.cluster.busy_seconds
+        )
         self._has_busy_connections = has_busy_connections
         self.add_handler(self.busy)
         self.watch_links(self.busy)
@@ -199,6 +201,14 @@ class ClusterPort:
         self._heartbeats.start()
         if self._replication is not None:
             self._replication.start()
+
+    def request_promise(self, node_id: int, granted: Callable[[], None]) -> None:
+        """Send a member a heartbeat now (`Heartbeats.request_promise`)."""
+        if self._heartbeats is not None:
+            self._heartbeats.request_promise(node_id, granted)
+
+    def _promise(self, node_id: int) -> bool:
+        return not isinstance(self._control, ControlPlane) or self._control.promise(node_id)
 
     def _make_dialer(self) -> Dialer:
         cluster = self._settings.cluster

@@ -85,8 +85,12 @@ class RoutingWiring:
         self._silence = settings.cluster.suspicion_seconds
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
         busy = cluster_port.busy
-        majority = MajorityFence(control, ring, sharding.serving, clock=reactor, silence=self._silence)
-        self.fence = StallFence(control, ring, sharding.serving, majority, clock=reactor, grace_period=busy.grace_period)
+        majority = MajorityFence(
+            control, ring, sharding.serving, clock=reactor, silence=self._silence, request_promise=cluster_port.request_promise
+        )
+        self.fence = StallFence(
+            control, ring, sharding.serving, majority, clock=reactor, grace_period=busy.grace_period, seconds=cluster.stall_seconds
+        )
         self._monitor = ServingMonitor(control, ring, self.fence, sharding.clock_skew, clock=reactor, is_founder=sharding.alone)
         self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, own_addresses)
         self.router = Router(
@@ -197,6 +201,7 @@ class RoutingWiring:
         ring.changed.subscribe(self._ring_changed)
         handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
         self._sharding.quorum.opened.subscribe(self._own_slots)
+        self._sharding.quorum.leases_ended.subscribe(self.router.wake)
         self._keyspace.before_advance = self.fence.check
         ring.committed_changed.subscribe(self._expire_before_leaving)
         self._ring_changed(ring.view, ring.view)

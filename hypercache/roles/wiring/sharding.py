@@ -14,16 +14,19 @@ from hypercache.cluster.fences.gates import gate_slots
 from hypercache.cluster.fences.probes import Probes
 from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster_state.machine import ControlMachine
+from hypercache.cluster_state.members import unfenced_members
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.levels import ASYNC
 from hypercache.limits import STORES_MAX_COUNT
+from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._legacy.partition_fence import PartitionFence
 from hypercache.replication.clock_skew import ClockSkewMonitor
+from hypercache.replication.quorum._lease_barriers import LeaseBarriers
 from hypercache.replication.quorum.handlers import quorum_handlers
 from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
 from hypercache.replication.quorum.manager import QuorumStores
@@ -178,11 +181,22 @@ class ShardingWiring(DataPlane):
         self.losses.report_due.subscribe(control.report_fitness)
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
+        idle = idle_detector_of(self._reactor)
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
-        renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=self.links.link_to, seconds=seconds)
-        self.quorum.renew_lease.subscribe(renewer.renew_if_due)
+        renewer = LeaseRenewer(
+            self.quorum,
+            self._identity.boot,
+            control,
+            service,
+            link_to=self.links.link_to,
+            seconds=seconds,
+            is_idle=lambda: idle.is_on,
+        )
+        barriers = LeaseBarriers(self.quorum, self._identity.boot, control, link_to=self.links.link_to, clock=self._reactor)
+        service.granted.subscribe(barriers.granted)
+        self.quorum.renew_lease.subscribe(renewer.renew_if_due, barriers.request_if_due)
         cluster_port.add_handler(
-            self.partition_fence.handler(), self.branch_notices.handler(), *quorum_handlers(self.quorum, service)
+            self.partition_fence.handler(), self.branch_notices.handler(), barriers, *quorum_handlers(self.quorum, service)
         )
         cluster_port.watch_links(self.clock_skew, self.branch_notices)
 
@@ -200,6 +214,8 @@ class ShardingWiring(DataPlane):
         self.replication.non_members.state_changed()
         self.replication.copies.refresh()
         self.losses.applied(before, after)
+        if before.members is not after.members and unfenced_members(before) - unfenced_members(after):
+            self.handover.fences_changed()
         if affects_sharding(before, after):
             self.handover.publish()
 

@@ -77,6 +77,8 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     sick_disk: float = 0.0  # the disks of one node or of all are full, hung or slow; a node may then get no log entries
     # The second fault of `double`: its delay in seconds, its kind and its duration. By default they are random.
     second: tuple[float, str, float] | None = None
+    rejects: float = 0.0  # probability that a partition is a firewall that rejects packets, which looks like a dead process
+    longest: float = 15.0  # the longest duration of a fault, in seconds
     singly: bool = False  # whether a node fails only while all others are in sync
     # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
     away: tuple[float, float] = (1.0, 3.0)
@@ -130,7 +132,7 @@ class ClusterNemesis:
 
     def _duration(self) -> float:
         """Return a random fault duration in seconds, sometimes longer than the peers' timeouts."""
-        return self._random.uniform(*self._random.choice(((0.1, 2.0), (2.0, 6.0), (6.0, 15.0))))
+        return min(self._random.uniform(*self._random.choice(((0.1, 2.0), (2.0, 6.0), (6.0, 15.0)))), self._faults.longest)
 
     # Nodes
 
@@ -225,7 +227,7 @@ class ClusterNemesis:
             host.start()
 
     def _nap(self) -> None:
-        self._stop_for(self._random.uniform(0.01, 0.8))
+        self._stop_for(self._random.uniform(0.01, 0.6))
 
     def _sleep(self) -> None:
         self._stop_for(self._duration())
@@ -287,7 +289,21 @@ class ClusterNemesis:
         duration = self._duration()
         self._world.trace(f"{some} and {others} are cut off{' one way' if one_way else ''} for {duration:.3f} s")
         wires = self._world.wires
-        self._scheduler.after(duration, wires.heal_pairs, wires.separate(some, others, one_way=one_way))
+        pairs = wires.separate(some, others, one_way=one_way)
+        self._scheduler.after(duration, wires.heal_pairs, pairs)
+        if self._faults.rejects and self._random.random() < self._faults.rejects:
+            self._reject(pairs, duration)
+
+    def _reject(self, pairs: list[tuple[int, int]], duration: float) -> None:
+        """Reject the packets of some pairs. The rule may be removed early for some of the nodes."""
+        wires, random = self._world.wires, self._random
+        rejected = [(there, here) for here, there in pairs] if random.random() < 0.3 else pairs
+        self._scheduler.after(duration, wires.heal_pairs, wires.separate_pairs(rejected))
+        self._world.trace(f"a firewall rejects {rejected}")
+        wires.reject(rejected)
+        if pairs and random.random() < 0.4:
+            one, other = random.choice(pairs)
+            self._scheduler.after(random.uniform(0.1, 0.6), wires.heal_pairs, [(one, other), (other, one)])
 
     def _reset(self) -> None:
         one, other = self._random.sample(list(self._world.hosts), 2)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
-from hypercache.limits import BUSY_INTERVAL_SECONDS
 from hypercache.testing.cluster.persistence import MemoryOverrides
 from hypercache.testing.cluster.process import SimulatedProcess
 from hypercache.testing.cluster.raft_log import EPOCH_SECONDS
@@ -62,6 +61,7 @@ class Machine(Generic[_Process]):
         self.number = number
         self.name = name
         self.zone = ""  # if set, it overrides ``node.zone``
+        self.overrides: tuple[str, ...] = ()  # its own settings from the next start, each ``section.key=value``
         self.ahead = ahead  # clock offset from the true time, in seconds
         self.rate = 1.0  # the rate of its monotonic clock, from the next start
         self.overrides_file = MemoryOverrides()
@@ -151,12 +151,12 @@ class Machine(Generic[_Process]):
         A script cannot call this, because the scripts of other nodes would run in its greenlet.
         """
         world, node = self._world, self.node
-        began = world.clock.seconds()
+        began, cluster = world.clock.seconds(), world.settings_of(self).cluster
         self.is_blocked = True
         self.sleep()
         while world.clock.seconds() < began + seconds:
-            world.clock.run_until(min(world.clock.seconds() + BUSY_INTERVAL_SECONDS, began + seconds))
-            if world.clock.seconds() - began <= world.settings.cluster.busy_timeout:
+            world.clock.run_until(min(world.clock.seconds() + cluster.busy_seconds, began + seconds))
+            if world.clock.seconds() - began <= cluster.busy_timeout:
                 for other in world.machines.values():
                     if other.node is not None and not world.wires.is_cut(self.number, other.number):
                         other.call_soon(other.node.report_busy, self.number)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, SERVING_FAULT_KINDS
-from hypercache.testing.cluster.scenarios import ClusterScenario, only
+from hypercache.testing.cluster.scenarios import ClusterScenario, different_timeouts, only
 from hypercache.testing.cluster.scripts import SCRIPTS, SKEW_SECONDS
 from hypercache.testing.cluster.simulation import simulate_cluster
 
@@ -73,9 +73,10 @@ def failovers(seed: int) -> ClusterScenario:
 
 
 def leases(seed: int) -> ClusterScenario:
-    """Primaries are replaced while they are paused, isolated or lagging."""
-    scenario = _scenario(random.Random(seed), 3, 3, depose_primary=4.0, sleep=1.0, isolate=1.0, depose=1.0, slow=1.0)
-    return replace(scenario, ttl=0.0, reads=0.9)
+    """Primaries are replaced while they are paused, isolated or lagging. Their leases differ."""
+    rng = random.Random(seed)
+    scenario = _scenario(rng, 3, 3, depose_primary=4.0, sleep=1.0, isolate=3.0, depose=1.0, slow=1.0)
+    return replace(scenario, ttl=0.0, reads=0.9, own_settings=different_timeouts(rng, 3))
 
 
 def plans(seed: int) -> ClusterScenario:
@@ -110,7 +111,7 @@ def _scenario(rng: random.Random, nodes: int, replicas: int, **faults: Any) -> C
     skew = rng.choice((0.0, SKEW_SECONDS))
     return ClusterScenario(
         weights=(128,) * nodes,
-        faults=only(**{"every": rng.choice((1.5, 3.0)), "skew": skew} | faults),
+        faults=only(**{"every": rng.choice((1.5, 3.0)), "skew": skew, "rejects": 0.5} | faults),
         settings=_SETTINGS,
         quorum_replicas=replicas,
         skew=skew,

@@ -118,6 +118,13 @@ class GroupMember:
     def campaign(self) -> None:
         """Do nothing: `SimulatedLog` elects the leader."""
 
+    def campaign_if_vacant(self, term: int) -> None:
+        """Do nothing, as for `campaign`."""
+
+    def quiet_seconds(self) -> float:
+        """Return the time since a leader of an earlier term last confirmed a read."""
+        return self._log.quiet_seconds()
+
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose an entry, once ``admit`` allows it. Fires with its result when this node has applied it."""
         return self._log.propose(self, data, admit)
@@ -192,6 +199,9 @@ class SimulatedLog:
         self._random = random  # source of delays
         self._vacant_since: float | None = None
         self._timeout = 0.0
+        self._read_at = self._earlier_read_at = (
+            clock.seconds()
+        )  # the last read that a majority confirmed, and that of earlier terms
 
     @property
     def state(self) -> ControlState:
@@ -206,6 +216,10 @@ class SimulatedLog:
     def state_at(self, index: int) -> ControlState:
         """Return the state after an entry."""
         return self._states[index]
+
+    def quiet_seconds(self) -> float:
+        """Return the time since a leader of an earlier term last confirmed a read."""
+        return self._clock.seconds() - self._earlier_read_at
 
     def reaches(self, one: int, other: int) -> bool:
         """Return whether two nodes are running and connected in both directions."""
@@ -252,7 +266,8 @@ class SimulatedLog:
 
     def appoint(self, leader: int) -> None:
         """Make a node the leader and the only voter, so that the log does not depend on the others."""
-        self.leader = leader
+        if leader != self.leader:
+            self._begin_term(leader)
         self._configure(Configuration((leader,), learners=tuple(node for node in self.configuration.members() if node != leader)))
 
     # Requests from members
@@ -323,7 +338,9 @@ class SimulatedLog:
             return
         if not (0 != member.leader == self.leader and self._has_majority(member.leader)):
             read.errback(NotLeaderError(0))
-        elif self.store_entries and member.applied < self.last:
+            return
+        self._read_at = self._clock.seconds()
+        if self.store_entries and member.applied < self.last:
             # Clients of raft stores expect a read to wait. The control plane must also cope with one that fails.
             member.reads.append((self.last, read))
             self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, read, NotLeaderError(0))
@@ -415,6 +432,7 @@ class SimulatedLog:
         if self.deposed_leader == leader:
             self.deposed_leader = 0
         self.term += 1
+        self._earlier_read_at = self._read_at
         # The new leader's no-op entry, which expires no key.
         self._record_entry(has_time=False)
 

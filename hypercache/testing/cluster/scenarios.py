@@ -25,6 +25,8 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     checks_reads: bool = True  # whether reads are checked; if not strict, only against losing replicated writes
     must_succeed: bool = False  # whether every command must also succeed
     settings: tuple[str, ...] = ()  # overrides for all nodes, each ``section.key=value``
+    own_settings: tuple[tuple[str, ...], ...] = ()  # further overrides for each of the first nodes
+    one_primary: bool = False  # whether two nodes that would serve the store at the same time are a violation
     skew: float = 0.0  # maximum clock error in seconds
     clients: int = 4  # number of concurrent clients
     keys: int = 12  # keys per client
@@ -54,7 +56,7 @@ def cluster_scenario_of(seed: int) -> ClusterScenario:
     """Return the scenario for a seed."""
     makers = (
         *(moves, deaths, partitions, hurries, mixed, switches, transfers),
-        *(upgrades, waits, partitions, long_work, mixed, incidents, double_faults),
+        *(upgrades, waits, firewalls, long_work, mixed, incidents, double_faults),
     )
     return makers[seed % len(makers)](seed)
 
@@ -125,6 +127,26 @@ def transfers(seed: int) -> ClusterScenario:
         reads=0.4,
         transfers=True,
     )
+
+
+def firewalls(seed: int) -> ClusterScenario:
+    """Like `transfers`, but most partitions reject connections, and the nodes have different timeouts."""
+    rng = random.Random(seed)
+    count = rng.choice((3, 3, 5))
+    return ClusterScenario(
+        weights=(128,) * count,
+        faults=only(every=0.7, isolate=4.0, sleep=0.5, crash=0.5, rejects=0.7, longest=3.5, singly=True, durable=1.0),
+        settings=("resp.databases=1", "cluster.sharding=off", f"cluster.relay={rng.choice(('true', 'false'))}"),
+        own_settings=different_timeouts(rng, count),
+        one_primary=True,
+        drift=0.04,
+        transfers=True,
+    )
+
+
+def different_timeouts(rng: random.Random, count: int) -> tuple[tuple[str, ...], ...]:
+    """Return a `cluster.failover_after` for each node."""
+    return tuple((f"cluster.failover_after={rng.choice((0.5, 1.2, 1.2, 3))}",) for _ in range(count))
 
 
 def double_faults(seed: int) -> ClusterScenario:

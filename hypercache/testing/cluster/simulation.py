@@ -39,6 +39,7 @@ QUIET_SECONDS: Final = 30.0
 _MOVING_SECONDS: Final = 60.0
 _POLL_INTERVAL_SECONDS: Final = 1.0
 _REPLY_SECONDS: Final = 10.0
+_WATCH_SECONDS: Final = 0.02
 
 
 def simulate_cluster(
@@ -72,6 +73,8 @@ class _Run:
             host.disk.sync_seconds = scenario.sync_seconds
             if scenario.drift:
                 host.rate += world.random.uniform(-1, 1) * scenario.drift
+        for host, overrides in zip(world.hosts.values(), scenario.own_settings, strict=False):
+            host.overrides = overrides
         self._scenario = scenario
         self.load: ClusterLoad | TransferLoad | QuorumLoad | LongWork | WaitLoad | Incidents
         keys: list[bytes] = []
@@ -115,6 +118,8 @@ class _Run:
         if isinstance(load, TransferLoad):
             # While the store is sharded, a fault may legitimately interrupt a transfer.
             self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _REPLY_SECONDS, "the store is not unsharded")
+        if self._scenario.one_primary:
+            self._watch_primaries()
         self._nemesis.start()
         self._advance(seconds)
         self._nemesis.stop()
@@ -155,6 +160,18 @@ class _Run:
             raise InvariantError(violation)
         if is_served and not all(replies):
             raise InvariantError("the final read of all keys failed after all faults were repaired")
+
+    def _watch_primaries(self) -> None:
+        """Check from now on that at most one node would run a command on the store."""
+        serving = []
+        for host in self.world.hosts.values():
+            if host.is_running and host.node is not None:
+                host.node.keyspace.before_advance()
+                store = store_of(host)
+                serving += [host.number] if store is not None and (store.owned is None or any(store.owned)) else []
+        if len(serving) > 1:
+            self._record_violation(f"nodes {serving} serve the store at {self.world.clock.seconds():.3f}")
+        self.world.clock.schedule(_WATCH_SECONDS, self._watch_primaries)
 
     def _record_violation(self, reason: str) -> None:
         self._violation = self._violation or reason

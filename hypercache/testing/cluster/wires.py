@@ -17,7 +17,7 @@ from hypercache.testing.sim.partitions import Partitions
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable
 
     from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.sim.clock import HeapClock
@@ -171,6 +171,7 @@ class Wires(Partitions):
         self.delay = 0.0005  # minimum latency in seconds
         self.jitter = 0.001  # maximum additional latency in seconds
         self.slow: dict[tuple[int, int], float] = {}  # additional latency in seconds, by sender and receiver
+        self.rejecting: set[tuple[int, int]] = set()  # the blocked pairs whose sender gets an error instead of silence
         self.carried = 0  # number of segments sent
         self.ends: dict[ConnectionEnd, None] = {}  # all open ends
         self._clock = clock  # the true time
@@ -209,14 +210,23 @@ class Wires(Partitions):
             if {end.host.number, end.peer.number} == {one, other}:
                 end.cut()
 
+    def reject(self, pairs: Collection[tuple[int, int]]) -> None:
+        """Let a firewall reject the packets of blocked pairs. The sender's connections are reset, and new ones are refused."""
+        self.rejecting.update(pairs)
+        for end in list(self.ends):
+            if (end.host.number, end.peer.number) in pairs:
+                end.cut()
+
     def heal_pairs(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Heal the partition between some pairs of nodes."""
         super().heal_pairs(pairs)
+        self.rejecting &= self.cut
         self._retransmit_blocked()
 
     def heal(self) -> None:
         """Heal all partitions."""
         self.cut.clear()
+        self.rejecting.clear()
         self._retransmit_blocked()
 
     def ended(self, end: ConnectionEnd) -> None:
@@ -239,10 +249,11 @@ class Wires(Partitions):
         if connected.called or caller.starts != start or not caller.alive:
             return
         there_and_back = (caller.number, called.number), (called.number, caller.number)
-        if any(self.is_cut(*pair) for pair in there_and_back) or called.is_asleep:
+        is_rejected = there_and_back[0] in self.rejecting
+        if not is_rejected and (any(self.is_cut(*pair) for pair in there_and_back) or called.is_asleep):
             self._clock.schedule(_DIAL_SECONDS, _fail, caller, start, connected, error.TimeoutError())  # type: ignore[no-untyped-call]
             return
-        protocol = called.accept(self.section)
+        protocol = None if is_rejected else called.accept(self.section)
         if protocol is None:
             self._clock.schedule(0.0, _fail, caller, start, connected, error.ConnectionRefusedError())  # type: ignore[no-untyped-call]
             return

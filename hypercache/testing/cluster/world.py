@@ -127,7 +127,7 @@ class World:
 
     def settings_of(self, host: Machine[Any]) -> Settings:
         """Return the settings of a node or a proxy. One that joins gets the addresses of the nodes."""
-        settings = load_settings(overrides=(*self._overrides, *host.overrides)) if isinstance(host, ProxyHost) else self.settings
+        settings = load_settings(overrides=(*self._overrides, *host.overrides)) if host.overrides else self.settings
         cluster = settings.cluster
         if host.is_upgraded:
             cluster = replace(cluster, max_feature_level=0)

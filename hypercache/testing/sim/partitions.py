@@ -20,6 +20,10 @@ class Partitions:
         pairs = [(here, there) for here in some for there in others if here != there]
         if not one_way:
             pairs += [(there, here) for here, there in pairs]
+        return self.separate_pairs(pairs)
+
+    def separate_pairs(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Block some pairs. Returns the newly blocked ones."""
         new = [pair for pair in pairs if pair not in self.cut]
         self.cut.update(new)
         return new

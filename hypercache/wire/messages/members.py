@@ -39,7 +39,7 @@ class Heartbeat(Message, frozen=True, gc=False):
 
 
 class HeartbeatResponse(Message, frozen=True, gc=False):
-    """Response to Heartbeat, echoing its timestamp."""
+    """Response to Heartbeat, echoing its timestamp. Status 2 means that the receiver suspects the sender or knows it as down."""
 
     TYPE = 0x33
     PARTS = (u64("timestamp"), u8("status"), reserved(7))
@@ -76,6 +76,14 @@ class Suspicion(Message, frozen=True, gc=False):
     """Reports to the leader the members that the sender suspects of having failed; never answered."""
 
     TYPE = 0x60
+    PARTS = (count("nodes", 4), entries("nodes", SuspectedNode))
+    nodes: tuple[SuspectedNode, ...]
+
+
+class ClosedPorts(Message, frozen=True, gc=False):
+    """Reports to the leader the members whose link has ended without Goodbye and whose port refuses connections; never answered."""
+
+    TYPE = 0x3A
     PARTS = (count("nodes", 4), entries("nodes", SuspectedNode))
     nodes: tuple[SuspectedNode, ...]
 
@@ -124,7 +132,7 @@ class ImportBarrier(Message, frozen=True, gc=False):
 
 
 class BarrierPassed(Message, frozen=True, gc=False):
-    """Response to Barrier and ImportBarrier."""
+    """Response to Barrier, ImportBarrier and LeaseBarrier."""
 
     TYPE = 0x77
 

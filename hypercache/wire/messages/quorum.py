@@ -27,6 +27,16 @@ class LeaseResponse(Message, frozen=True, gc=False):
     view: int  # the ring version that the requester must have applied
 
 
+class LeaseBarrier(Message, frozen=True, gc=False):
+    """Reports that the sender has applied a ring version. The leader responds when no lease for an older one is valid."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x3B, 0x77, True
+    PARTS = (u64("view"), u64("term"), u64("quiet_ms"))
+    view: int  # the ring version
+    term: int  # the sender's Raft term
+    quiet_ms: int  # for how long the sender has neither followed a leader of an earlier term, nor been one
+
+
 class ComparedSlots(Message, frozen=True, gc=False):
     """The primary's digests of slots of a `quorum` store."""
 

@@ -31,8 +31,10 @@ BRIEFLY = QUORUM_TICK_SECONDS / 2
 
 def planned(net: Network, size: int = 3, replicas: int = 0, keeps: tuple[str, ...] = ()) -> QuorumGroup:
     cluster = QuorumGroup(net, size, keeps=keeps)
+    net.until(lambda: all(len(node.linked()) == size - 1 for node in cluster.nodes))
     cluster.make(replicas)
-    # The first comparisons with the replicas would dissolve the groups.
+    # The first comparisons with the replicas would dissolve the groups. They begin at the first tick.
+    net.run(QUORUM_TICK_SECONDS)
     net.until(lambda: not any(node.part.primary.comparer._sweeps for node in cluster.nodes))
     net.run(3 * QUORUM_TICK_SECONDS)
     assert cluster.primary_of(b"k").part.primary.groups.plan.covers([b"k"])

@@ -155,10 +155,9 @@ def test_successor_waits_for_the_former_primary_lease_to_expire(cluster: QuorumG
     assert leader.propose(SetMemberState(primary.id, MemberState.DOWN)).ok
     assert primary.quorum.holds_lease()
     others = cluster.others(primary)
-    began = cluster.net.clock.seconds()
     cluster.net.until(lambda: any(node.part.primary.owned[slot] for node in others), 20)
-    assert not primary.quorum.holds_lease()
-    assert cluster.net.clock.seconds() - began > LEASE_SECONDS
+    # It waits for the rest of that lease and the margin, and not for a whole lease from now.
+    assert 0.1 * LEASE_SECONDS <= cluster.net.clock.seconds() - primary.quorum.lease.until < 0.1 * LEASE_SECONDS + 0.15
 
 
 @pytest.mark.medium
@@ -183,8 +182,7 @@ def test_replica_that_skips_a_ring_version_syncs_with_unchanged_primaries(cluste
     assert leader.propose(CreateStore("seen", "quorum", 0)).ok
     cluster.net.until(lambda: replica.quorum.version > version, 10)
     assert not all(replica.part.synced.proven)
-    cluster.net.until(lambda: all(replica.part.synced.proven), 10)
-    assert replica.quorum.is_in_sync()
+    cluster.net.until(lambda: all(replica.part.synced.proven) and replica.quorum.is_in_sync(), 10)
 
 
 @pytest.mark.medium

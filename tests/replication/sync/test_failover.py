@@ -20,6 +20,11 @@ from tests.replication.sync.bank import Bank, await_agreement, await_balances, a
 pytestmark = [pytest.mark.few_slots, pytest.mark.usefixtures("feature_level")]
 
 
+def is_replaceable(bank: Bank) -> bool:
+    member = bank.state.members[bank.first]
+    return not (member.may_be_primary or member.unfenced_since)
+
+
 @both
 @pytest.mark.parametrize("restart", [False, True], ids=["stays down", "restarts at once"])
 def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: str, restart: bool) -> None:
@@ -30,7 +35,7 @@ def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: st
     bank.kill(bank.first)
     if restart:
         bank.start(bank.first)
-    bank.wait(lambda: not bank.state.members[bank.first].may_be_primary, step=0.002)
+    bank.wait(lambda: is_replaceable(bank), step=0.002)
     began = bank.world.clock.seconds()
     assert bank.successor() == bank.second
     assert bank.world.clock.seconds() - began < 0.1
@@ -153,7 +158,7 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
         second.keyspace.stores["default"].apply_put(key, record.value, 0, record.stamp)
         second.sharding.replication.inbound.by_node[bank.first].torn = True
     bank.kill(bank.first)
-    bank.wait(lambda: not bank.state.members[bank.first].may_be_primary)
+    bank.wait(lambda: is_replaceable(bank))
     began = bank.world.clock.seconds()
     assert bank.successor() == bank.third
     assert bank.world.clock.seconds() - began < (1.0 if cause == "full" else 0.2)
@@ -230,6 +235,7 @@ def test_a_sharded_store_still_merges_single_keys_after_a_partition() -> None:
     bank = Bank("on")
     bank.partition([bank.first], [bank.second, bank.third])
     bank.successor()
+    bank.wait(lambda: bank.node(bank.first).sharding.ring.suspects)
     assert bank.ask(bank.first, "SET", "note", "written in the minority") == b"OK"
     bank.heal()
     bank.settle([100, 100, 100])

@@ -5,12 +5,18 @@ Times are in seconds. The holder uses CLOCK_BOOTTIME; the leader may use any mon
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from hypercache.limits import LEASE_SECONDS
 from hypercache.replication.quorum._limits import LEASE_GRANTS_WAITING_MAX_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+Holder = tuple[int, int]
+"""A node id and a boot number."""
 
 MARGIN: Final = 1.1
 """A new primary waits this multiple of the lease duration, to allow for different clock rates."""
@@ -117,3 +123,62 @@ class Grants:
     def clear(self) -> None:
         """Drop the queued requests after losing leadership."""
         self._waiting.clear()
+
+
+class Durations:
+    """The longest lease that each node may hold. ``assumed`` is that of a node which has not recorded its own."""
+
+    def __init__(self, assumed: float) -> None:
+        self.by_holder: dict[Holder, float] = {}
+        self._assumed = assumed
+        self._removed_until: dict[Holder, float] = {}  # when the last lease of each removed node ends
+
+    @property
+    def longest(self) -> float:
+        """The longest of all."""
+        return max(self.by_holder.values(), default=self._assumed)
+
+    def update(self, recorded: Mapping[Holder, float], now: float) -> None:
+        """Follow the members, each with its recorded duration or 0. A removed node counts until its lease has ended."""
+        nodes = {node for node, _ in recorded}
+        removed = {holder: seconds for holder, seconds in self.by_holder.items() if holder[0] not in nodes}
+        ends = {holder: self._removed_until.get(holder, successor_wait(now, seconds)) for holder, seconds in removed.items()}
+        self._removed_until = {holder: until for holder, until in ends.items() if until > now}
+        self.by_holder = {holder: seconds or self._assumed for holder, seconds in recorded.items()}
+        self.by_holder |= {holder: removed[holder] for holder in self._removed_until}
+
+
+class Ledger:
+    """What the leader of one term knows about the leases that may be valid. ``began`` is any time after its election.
+
+    An earlier leader needed a majority for each grant. So its leases began before the last contact that some voter of any majority
+    has had with an earlier leader.
+    """
+
+    def __init__(self, began: float) -> None:
+        self._inherited_at = began  # all leases of earlier leaders began before this time
+        self._contacts: dict[int, float] = {}  # by node, its last contact with an earlier leader
+        self._until: dict[Holder, float] = {}  # when the leases of this term end
+        self._views: dict[Holder, int] = {}  # the ring version that each node has applied
+
+    def granted(self, holder: Holder, seconds: float, now: float) -> None:
+        """Record a grant."""
+        self._until[holder] = max(self._until.get(holder, 0.0), successor_wait(now, seconds))
+
+    def applied(self, holder: Holder, view: int) -> None:
+        """Record that a node has applied a ring version, and so has stopped serving the slots that it has lost."""
+        self._views[holder] = max(self._views.get(holder, 0), view)
+
+    def contact_ended(self, node_id: int, at: float, voters: Collection[int]) -> None:
+        """Record a node's last contact with an earlier leader. ``voters`` have elected this one."""
+        self._contacts[node_id] = at
+        times = sorted(self._contacts[voter] for voter in voters if voter in self._contacts)
+        if len(times) > len(voters) // 2:
+            self._inherited_at = min(self._inherited_at, times[len(voters) // 2])
+
+    def end_of_leases(self, view: int, durations: Mapping[Holder, float]) -> float:
+        """Return the time by which the leases of all nodes that may not have applied a ring version have ended."""
+        inherited = [(holder, successor_wait(self._inherited_at, seconds)) for holder, seconds in durations.items()]
+        return max(
+            (until for holder, until in (*inherited, *self._until.items()) if self._views.get(holder, 0) < view), default=0.0
+        )

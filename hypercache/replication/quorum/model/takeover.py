@@ -239,6 +239,11 @@ class Epoch:
             return self._gathered()
         return self.record_synced_epoch(node, synced_epoch)
 
+    def end_lease_wait(self, now: float) -> list[Effect]:
+        """Record that the leases of all former primaries have ended."""
+        self._now, self._until = now, 0.0
+        return self._settle() if self.phase is Phase.WAITING else []
+
     def pulled(self, node: int, now: float) -> list[Effect]:
         """Record that the records requested by `Pull` have been applied."""
         if self.phase is not Phase.PULLING or self._planned_pulls[0].node != node:

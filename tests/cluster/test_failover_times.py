@@ -1,0 +1,152 @@
+"""How long keys take no writes when a node fails, with real Raft and default settings, in virtual time."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count, pairwise
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.cluster_state.commands import SetMemberState
+from hypercache.cluster_state.state import MemberState
+from hypercache.slots import slot_of
+from hypercache.testing.cluster.connection import Connection
+from tests.cluster import loaded
+from tests.cluster.test_consensus import cluster, settle
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network
+    from tests.cluster.nodes import Node
+
+STORES = {
+    "async": "LEVEL async SHARDING on",
+    "unsharded": "LEVEL async SHARDING off",
+    "quorum": "LEVEL quorum",
+    "raft": "LEVEL raft",
+}
+# The longest pause of each store, in seconds. To the other nodes, a frozen one looks like a partition.
+TIMES = {
+    "kill": (0.5, 1.5, 1.5, 0.5),
+    "partition": (1.5, 1.5, 1.5, 1.5),
+    "stop": (0.25, 0.25, 0.25, 0.25),
+}
+
+
+def connect(node: Node, done: Any, store: str = "default") -> Connection:
+    process: Any = SimpleNamespace(clients=node.parts.server.clients, env=node.env, has_ended=False)
+    return Connection(process, node.clock, done, clustered=False, store=node.keyspace.named(store))
+
+
+class Writer:
+    """Writes one key again and again, and reconnects after an error."""
+
+    def __init__(self, node: Node, store: str, key: bytes) -> None:
+        self.store = store
+        self._node, self._key = node, key
+        self._times = [node.clock.seconds()]
+        self._connection = connect(node, self._replied, store)
+        self._write()
+
+    def longest_pause(self) -> float:
+        return max(later - earlier for earlier, later in pairwise([*self._times, self._node.clock.seconds()]))
+
+    def _write(self) -> None:
+        if self._connection.is_closed:
+            self._connection = connect(self._node, self._replied, self.store)
+        self._connection.ask(b"SET", self._key, b"1")
+
+    def _replied(self, reply: object) -> None:
+        if reply == b"OK":
+            self._times.append(self._node.clock.seconds())
+        self._node.clock.callLater(0.03, self._write)
+
+
+def start(net: Network, *settings: str) -> list[Node]:
+    nodes = cluster(net, 3, overrides=settings)
+    for name, options in STORES.items():
+        replies: list[Any] = []
+        connect(nodes[0], replies.append).ask(*f"HYPERCACHE.STORE CREATE {name} {options}".encode().split())
+        net.until(partial(len, replies))
+        assert replies == [b"OK"]
+    net.until(lambda: len(nodes[0].cluster_state.ring) == 3 and all(each.cluster_state.plan is None for each in nodes))
+    net.run(2.5)
+    return nodes
+
+
+def pauses(net: Network, nodes: list[Node], victim: Node, fault: str, seconds: float = 2.0) -> dict[str, float]:
+    primaries = victim.parts.data.sharding.ring.view.primaries
+    keys = [next(key for each in count() if primaries[slot_of(key := b"%d" % each)] == node.identity.node_id) for node in nodes]
+    others = [node for node in nodes if node is not victim]
+    writers = [Writer(node, store, key) for node in others for store in STORES for key in keys]
+    net.run(0.2)
+    if fault == "kill":
+        victim.kill()
+    elif fault == "stop":
+        victim.parts.services.stopService().addCallback(lambda _: victim.kill())
+    else:
+        for other in others:
+            net.cut(victim, other)
+    net.run(seconds)
+    return {store: round(max(each.longest_pause() for each in writers if each.store == store), 2) for store in STORES}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("victim", range(3))
+@pytest.mark.parametrize("fault", TIMES)
+def test_writes_resume_in_time(net: Network, fault: str, victim: int) -> None:
+    nodes = start(net)
+    found = pauses(net, nodes, nodes[victim], fault)
+    assert all(seconds <= limit for seconds, limit in zip(found.values(), TIMES[fault], strict=True)), found
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seconds", [0.6, 3.0])
+def test_one_setting_decides_when_a_silent_leader_is_replaced(net: Network, seconds: float) -> None:
+    nodes = start(net, f"cluster.failover_after={seconds}")
+    found = pauses(net, nodes, nodes[0], "partition", seconds + 0.6)
+    assert seconds - 0.1 <= found["async"] <= max(found.values()) <= seconds + 0.35, found
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("setting", ["cluster.max_feature_level=5", "cluster.on_partition=refuse"])
+def test_a_node_without_a_recorded_timeout_is_not_replaced_early(net: Network, setting: str) -> None:
+    nodes = start(net, setting, "cluster.failover_after=0.5")
+    assert 1.9 < pauses(net, nodes, nodes[2], "kill", 3.0)["async"] < 2.6
+
+
+@pytest.mark.medium
+def test_a_port_that_is_closed_at_a_seed_address_counts(net: Network) -> None:
+    first = net.node(1)
+    net.listeners["10.0.1.1:7379"] = net.listeners[first.address]
+    others = [net.node(number, join=("10.0.1.1:7379",)) for number in (2, 3)]
+    settle(net, [first, *others])
+    net.run(1.0)
+    del net.listeners["10.0.1.1:7379"]
+    for other in others:
+        net.reset(other, SimpleNamespace(address="10.0.1.1:7379"))
+    first.kill()
+    net.until(lambda: not others[0].cluster_state.members[first.identity.node_id].is_alive, 0.5)
+
+
+@pytest.mark.medium
+def test_a_lease_that_was_granted_under_a_raft_lease_is_waited_out(net: Network) -> None:
+    (old, *others), keys = loaded.start(net, 3, "raft.lease=true", levels=("quorum",))
+    net.run(2.65)
+    for other in others:
+        net.cut(old, other)
+    net.until(lambda: any(each.parts.data.sharding.quorum.stores["quorum"].primary.owned[slot_of(keys[0])] for each in others))
+    assert not old.parts.data.sharding.quorum.holds_lease()
+
+
+@pytest.mark.medium
+def test_an_unfenced_member_that_becomes_the_leader_returns(net: Network) -> None:
+    nodes = start(net)
+    leader, victim = nodes[0], nodes[1]
+    node_id = victim.identity.node_id
+    assert leader.propose(SetMemberState(node_id, MemberState.DOWN, unfenced=True)).ok
+    leader.control.transfer(node_id)
+    net.until(lambda: victim.leads)
+    assert victim.cluster_state.members[node_id].unfenced_since
+    net.until(lambda: victim.cluster_state.members[node_id].may_be_primary, 5.0)
