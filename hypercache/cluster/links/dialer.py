@@ -40,6 +40,8 @@ _ABSENCES: Final = (ConnectError, ConnectingCancelledError, DNSLookupError, Hell
 _ABSENT_ENDINGS: Final = (CONNECTION_LOST, HELLO_TIMED_OUT, CLOSED_IN_HANDSHAKE)
 """How a new link ends if its peer is starting or stopping."""
 _REASONS_COUNT: Final = 8
+_NEXT_ADDRESS_SECONDS: Final = 0.03
+"""The wait before the next address of a host is tried. Twisted reports a refusal only after it, and a failover waits for that."""
 
 
 class _OneLink(Factory):
@@ -126,7 +128,7 @@ class Dialer:
         return link
 
     def _tcp(self, host: str, port: int) -> Any:
-        return HostnameEndpoint(self.reactor, host, port, timeout=self._connect_timeout)
+        return HostnameEndpoint(self.reactor, host, port, timeout=self._connect_timeout, attemptDelay=_NEXT_ADDRESS_SECONDS)
 
 
 class Reconnector:
