@@ -26,6 +26,7 @@ from operator import itemgetter
 from os import getenv, urandom
 from random import Random
 from sys import intern
+from weakref import ref as weak_reference
 
 from hypercache.core.handlers import CommandFastPath, ImmediateFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
 from hypercache.limits import CHANGED_KEY_BYTES, DELTA_VALUE_MIN_BYTES, WORK_AT_ONCE_BYTES

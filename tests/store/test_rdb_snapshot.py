@@ -172,3 +172,19 @@ def test_partly_read_snapshot_keeps_its_stamps_after_a_swap(has_tags):
     del frozen
     assert len(list(other.freeze().records())) == len(expected) + 1
     assert len(other.get(b"50")) == len(MEMBERS)
+
+
+@pytest.mark.skipif(not COMPILED, reason="the pure table copies all records for a snapshot")
+@pytest.mark.parametrize("is_backup", [False, True])
+def test_flushed_records_that_a_snapshot_reads_are_accounted_for_after_a_swap(is_backup):
+    store, other = filled(), make()
+    snapshot = store.open_snapshot(ALL, NOW) if is_backup else store.freeze()
+    store.flush()
+    for is_read in (False, True):
+        if is_read:
+            Swap((store, other), store.next_stamp() | ORIGIN_MASK).run()
+            assert saved(snapshot) if is_backup else list(snapshot.records())
+            del snapshot
+        while store.table.release(1000) or other.table.release(1000):
+            pass
+    assert [(each.used_bytes(), each.table.copies) for each in (store, other)] == [(make().used_bytes(), 0)] * 2

@@ -164,6 +164,7 @@ cdef class Snapshot:
         if not self.ended:
             self.tree = tree
             tree.readers += 1
+            self.table.tree_readers = [each for each in self.table.tree_readers if each() is not None] + [weak_reference(self)]
 
     cdef void save_slot(self, Node* node, int depth, uint32_t slot) noexcept:
         """Take ownership of the unread records of a slot that the table is dropping."""
@@ -202,6 +203,18 @@ cdef class Snapshot:
             table.marks = self.position
             table.marked = not whole
         self.ended = True
+
+
+cdef int adopt_tree_readers(Table table) except -1:
+    """After an exchange, let the snapshots of detached trees return them to the table that now accounts for them."""
+    cdef Snapshot snapshot
+    for each in table.tree_readers:
+        snapshot = each()
+        if snapshot is not None:
+            snapshot.table.copies -= 1
+            snapshot.table = table
+            table.copies += 1
+    return 0
 
 
 class EagerSnapshot(list):

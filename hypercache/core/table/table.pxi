@@ -76,6 +76,8 @@ cdef class Table:
     cdef IndexCursor marks
     # Detached trees: those that may have survivors of a replicated flush, and those waiting to be freed.
     cdef list flushed, garbage
+    # Weak references to the snapshots that read a detached tree. Such a tree counts towards `bytes_used`.
+    cdef list tree_readers
     # Large removed values, to be freed in steps.
     cdef list lazy_free
     # None until it is needed.
@@ -124,6 +126,7 @@ cdef class Table:
         self.memory = memory
         self.flushed = []
         self.garbage = []
+        self.tree_readers = []
         self.lazy_free = []
         self.samples = 5
 
@@ -723,6 +726,9 @@ cdef class Table:
             (<Snapshot>self.reader).table = self
         if other.reader != NULL:
             (<Snapshot>other.reader).table = other
+        self.tree_readers, other.tree_readers = other.tree_readers, self.tree_readers
+        adopt_tree_readers(self)
+        adopt_tree_readers(other)
 
     def sum_clocks(self, uint64_t above, int64_t until_ms):
         """Return the sum modulo 2^64 of the records' clocks above a limit, without the records that expire by ``until_ms``."""
