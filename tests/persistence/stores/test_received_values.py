@@ -23,7 +23,7 @@ DATA = bytes(encoded(List([b"%1000d" % number for number in range(300)])))
 @pytest.fixture(params=["everysec", "always"])
 def node(request, monkeypatch):
     monkeypatch.setattr(log, "PERSIST_RECEIVED_STRING_BYTES", len(DATA))
-    started = StoreNode(SimulatedDisk(), "mode=log", f"fsync={request.param}")
+    started = StoreNode(SimulatedDisk(), "mode=log", f"fsync={request.param}", "segment=1mb")
     started.settle()
     return started
 
@@ -37,7 +37,7 @@ def receive(node, key=b"k", *, is_string=False):
 
 def assert_recovered(node):
     node.settle()
-    assert node.again("mode=log", disk=copied(node.disk)).held() == node.held()
+    assert node.again("mode=log", "segment=1mb", disk=copied(node.disk)).held() == node.held()
 
 
 @pytest.mark.parametrize("part_bytes", [100_000, len(DATA), len(DATA) - 1])
@@ -88,4 +88,4 @@ def test_stop_waits_for_it(node):
     node.turn()
     held = node.held()
     node.stop()
-    assert node.again("mode=log").held() == held
+    assert node.again("mode=log", "segment=1mb").held() == held
