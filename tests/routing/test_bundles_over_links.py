@@ -76,9 +76,10 @@ def test_unanswered_write_returns_unknown(cluster: Linked, is_lost: bool) -> Non
     cluster.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
     cluster.ask("SET", cluster.key, 1)
     if is_lost:
+        # The write waits for a failover, which does not come.
         cluster.link.connectionLost(GONE)
-    else:
-        cluster.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
+        assert not cluster.caller.session.withheld_error
+    cluster.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
     assert cluster.caller.received() == b""
     assert cluster.caller.session.withheld_error.startswith("UNKNOWN node 2")
     assert (cluster.forwarding.waiting, cluster.forwarding.waiting_bytes) == (0, 0)
