@@ -145,10 +145,7 @@ FORWARD_WAIT_SHARE: Final = 0.25
 FORWARD_RETRY_MAX_SECONDS: Final = 0.25
 FORWARD_BATCH_BYTES: Final = 1 * MIB
 FORWARD_REPLIES_BYTES: Final = 4 * MIB
-# The table of begun requests in each unit: its members, beyond which lost writes are not resent; how long a member without a link
-# keeps its entry at least; and how far a request number counts as later than another.
-BEGUN_MEMBERS_MAX_COUNT: Final = 128
-BEGUN_FORGET_SECONDS: Final = 3600.0
+# How far a request number in the table of begun requests counts as later than another.
 BEGUN_WINDOW_COUNT: Final = 1 << 28
 TAG_MAX_BYTES: Final = 256
 KEY_TAGS_MAX_COUNT: Final = 32

@@ -10,7 +10,8 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT, BEGUN_WINDOW_COUNT
+from hypercache.limits import BEGUN_WINDOW_COUNT
+from hypercache.replication.stream._limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink

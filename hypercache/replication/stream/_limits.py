@@ -31,3 +31,8 @@ UNIT_RELOCATIONS_MAX_COUNT: Final = 1024
 SWAP_HINTS_MAX_COUNT: Final = 4096
 # The base of a smaller value is not guessed, because the compiled core may have sent it in full without recording that.
 ASSUMED_BASE_MIN_BYTES: Final = 512 << 10
+
+# The table of begun requests in each unit: its members, beyond which lost writes are not resent, and how long a member without a
+# link keeps its entry at least.
+BEGUN_MEMBERS_MAX_COUNT: Final = 128
+BEGUN_FORGET_SECONDS: Final = 3600.0

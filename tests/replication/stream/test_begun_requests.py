@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from hypercache.limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT
 from hypercache.replication.stream._begun_requests import BegunRequests, may_have_begun
+from hypercache.replication.stream._limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT
 
 
 def link(node_id: int, boot: int = 1, now: float = 0.0) -> Any:
