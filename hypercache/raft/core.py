@@ -248,11 +248,11 @@ class Raft:
         self.has_ready = True
         return role.leave_joint()
 
-    def read_index(self, context: int) -> None:
+    def read_index(self, context: int, *, needs_majority: bool = False) -> None:
         """Request a linearizable read. A later Ready contains a `ReadState` with this context.
 
         A request forwarded to the leader may be lost; the caller then retries with a new context. ``context`` identifies the read
-        and must never be reused, even across restarts.
+        and must never be reused, even across restarts. With ``needs_majority``, a leader does not use its lease.
 
         Raises:
             NotLeaderError: no leader is known.
@@ -260,7 +260,7 @@ class Raft:
         """
         self.has_ready = True
         if isinstance(self.role, Leader):
-            self.role.read_index(Read(context, 0, 0))
+            self.role.read_index(Read(context, 0, 0, needs_majority=needs_majority))
         elif self.leader:
             self.outbox.request(self.leader, ReadIndex(context))
         else:

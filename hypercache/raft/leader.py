@@ -251,7 +251,7 @@ class Leader:
 
     def _start_read(self, read: Read) -> None:
         raft = self._raft
-        if self._lease_holds():
+        if not read.needs_majority and self._lease_holds():
             serve_read(raft, read, raft.log.committed)
             return
         self._reads.start(read, raft.log.committed, raft.outbox.last_exchange)

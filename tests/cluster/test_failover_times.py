@@ -131,8 +131,19 @@ def test_a_port_that_is_closed_at_a_seed_address_counts(net: Network) -> None:
 
 
 @pytest.mark.medium
-def test_a_lease_that_was_granted_under_a_raft_lease_is_waited_out(net: Network) -> None:
-    (old, *others), keys = loaded.start(net, 3, "raft.lease=true", levels=("quorum",))
+@pytest.mark.parametrize("have_others", [False, True])
+def test_a_leader_with_a_raft_lease_grants_no_lease_that_outlasts_the_failover(
+    net: Network, monkeypatch: pytest.MonkeyPatch, have_others: bool
+) -> None:
+    def mixed(net: Network, size: int, **_: object) -> list[Any]:
+        first = net.node(1, overrides=("raft.lease=true",))
+        net.until(lambda: first.leads)
+        nodes = [first, *(net.node(each, join=(first,), overrides=("raft.lease=true",) * have_others) for each in (2, 3))]
+        settle(net, nodes)
+        return nodes
+
+    monkeypatch.setattr(loaded, "cluster", mixed)
+    (old, *others), keys = loaded.start(net, 3, levels=("quorum",))
     net.run(2.65)
     for other in others:
         net.cut(old, other)

@@ -411,8 +411,7 @@ class ControlPlane:
             return ()
         raft = self.consensus.raft
         is_same = not raft.configuration.joint and raft.log.term_of(raft.log.configuration_index) < raft.term
-        # With `raft.lease`, an earlier leader has granted leases without contact to a majority.
-        return raft.configuration.voters if is_same and not self._settings.raft.lease else ()
+        return raft.configuration.voters if is_same else ()
 
     def quiet_seconds(self) -> float:
         """Return for how long this node has not supported a leader of an earlier term (`Consensus.quiet_seconds`)."""
@@ -490,9 +489,9 @@ class ControlPlane:
         """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group."""
         return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.propose(data, admit)
 
-    def read(self) -> Deferred[None]:
+    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
         """Wait until the applied state is safe for a linearizable read (`Consensus.read`)."""
-        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.read()
+        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.read(needs_majority=needs_majority)
 
     def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
         """Return the proposals in this node's log after an index (`Consensus.proposals_after`)."""

@@ -70,7 +70,7 @@ class Log(Protocol):
         """Index of the last control plane entry in this node's log, committed or not."""
         ...
 
-    def read(self) -> Deferred[None]:
+    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
         """Wait until the applied state may be read: a ReadIndex round started after this call has confirmed the leader."""
         ...
 
@@ -110,7 +110,8 @@ class LeaseService:
         self._scheduled = False
         begun = self._grants.begin_round()
         if begun is not None:
-            self._log.read().addCallbacks(self._confirmed, self._failed, (begun,), {}, (begun,), {})
+            # A later leader counts the end of these leases from the last contact with a majority.
+            self._log.read(needs_majority=True).addCallbacks(self._confirmed, self._failed, (begun,), {}, (begun,), {})
 
     def _confirmed(self, _: None, confirmed: LeaseRound) -> None:
         log = self._log

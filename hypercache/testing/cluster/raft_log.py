@@ -143,7 +143,7 @@ class GroupMember:
         """Change the group's members."""
         self._log.change_members(tuple(voters), tuple(learners))
 
-    def read(self) -> Deferred[None]:
+    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
         """Fire when a linearizable read may be served."""
         return self._log.read(self)
 

@@ -30,7 +30,7 @@ class Log:
         self.state = ControlState(ring_version=5, members={2: Member(2, "", boot=3)})
         self.rounds: list[Deferred[None]] = []
 
-    def read(self) -> Deferred[None]:
+    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
         self.rounds.append(Deferred())
         return self.rounds[-1]
 
