@@ -34,7 +34,7 @@ class BegunRequests:
     def __init__(self) -> None:
         self.table = bytearray(b"\1")
         self.shared = bytearray()
-        self._entries: dict[int, tuple[int, PeerLink]] = {}  # by node id, the offset of its entry and its latest link
+        self._entries: dict[int, tuple[int, tuple[PeerLink, ...]]] = {}  # by node id, its entry's offset and links, latest first
 
     def record(self, link: PeerLink, number: int) -> None:
         """Record that a member's request is about to run."""
@@ -44,17 +44,19 @@ class BegunRequests:
 
     def offset_of(self, link: PeerLink) -> int:
         """Return the offset of a member's number, which is valid as long as the link. It is 0 if the table is full."""
-        offset, earlier = self._entries.get(link.node_id) or (self._make_room(link.last_received), None)
+        offset, links = self._entries.get(link.node_id) or (self._make_room(link.last_received), ())
         if not offset:
             return 0
-        if earlier is None or earlier.boot != link.boot:
+        if not links or links[0].boot != link.boot:
             self.table[offset : offset + _ENTRY.size] = _ENTRY.pack(link.node_id, 0)
-        self._entries[link.node_id] = offset, link
+        if not links or links[0] is not link:
+            # A link that was replaced may still bring a request after the first of its successor.
+            self._entries[link.node_id] = offset, (link, *(each for each in links if each is not link and not each.ended))
         return offset + _NUMBER_AT
 
     def _make_room(self, now: float) -> int:
-        for node_id, (_, link) in self._entries.items():
-            if link.ended and now - link.last_received > BEGUN_FORGET_SECONDS:
+        for node_id, (_, links) in self._entries.items():
+            if all(each.ended and now - each.last_received > BEGUN_FORGET_SECONDS for each in links):
                 return self._entries.pop(node_id)[0]
         if len(self._entries) < BEGUN_MEMBERS_MAX_COUNT:
             return len(self.table)

@@ -52,3 +52,11 @@ def test_entry_of_a_member_that_has_long_been_gone_is_reused() -> None:
     gone.ended = True
     assert begun.offset_of(link(8, now=1.0)) != offset
     assert begun.offset_of(link(9, now=BEGUN_FORGET_SECONDS + 1)) == offset
+
+
+def test_entry_is_kept_if_the_last_request_came_over_a_link_that_was_replaced():
+    begun, old, new = BegunRequests(), link(1), link(1)
+    offset = begun.offset_of(new)
+    begun.record(old, 5)
+    old.ended = True
+    assert begun.offset_of(link(2, now=BEGUN_FORGET_SECONDS + 1)) != offset
