@@ -126,7 +126,7 @@ class CommandHandler(CommandFastPath):
         if self.reply_budget.has(context.link):
             return self._serve(context, message, store)
         response: Deferred[Any] = Deferred()
-        interruption = self.watch_failovers()
+        interruption = self.watch_failovers(None)
 
         def resume() -> None:
             if context.link.is_late or not context.link.usable or interruption():
@@ -190,17 +190,23 @@ class CommandHandler(CommandFastPath):
 
         return interruption
 
-    def watch_failovers(self, may_run: Callable[[], bool | None] | None = None) -> Callable[[], str]:
+    def watch_failovers(self, link: PeerLink | None, may_run: Callable[[], bool | None] | None = None) -> Callable[[], str]:
         """Return the `Session.interruption` for commands on an async store that begin to wait now.
 
         If this node is replaced, their sender may resend them to the next primary, so they must not run when the slots return.
+        This node may not learn of that in time, so they do not run either once the sender's ``link`` has been silent.
         ``may_run`` is the condition of resent commands.
         """
         router = self._router
         if router is None:
             return str
         count = router.out_of_sync_count
-        return lambda: "" if count == router.out_of_sync_count and (may_run is None or may_run()) else SLOT_LOST
+
+        def interruption() -> str:
+            is_silent = link is not None and (link.is_late or link.silence(self._clock.seconds()) > link.max_gap)
+            return "" if count == router.out_of_sync_count and not is_silent and (may_run is None or may_run()) else SLOT_LOST
+
+        return interruption
 
     def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
         runner = self._idle.pop() if self._idle else _CommandRunner(self)
@@ -318,7 +324,7 @@ class _CommandRunner:
         if self.session.store.log is not None:
             self.session.interruption = self.handler.watch_interruptions()
         elif self.session.store.level == ASYNC and self.session.interruption is str:
-            self.session.interruption = self.handler.watch_failovers(self.may_run)
+            self.session.interruption = self.handler.watch_failovers(link, self.may_run)
         self._run(replies)
         if self._is_done:
             return self._finish()

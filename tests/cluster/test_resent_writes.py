@@ -68,6 +68,18 @@ def lose_writes(scene: Scene, entry: int, *commands: Sequence[object]) -> Simula
     return client
 
 
+def test_write_that_waits_at_a_primary_which_is_cut_off_does_not_run_after_it_was_resent() -> None:
+    scene = Scene()
+    cluster, client = scene.cluster, scene.cluster.client(scene.third)
+    assert cluster.ask(scene.primary, "CLIENT", "PAUSE", 2200, "WRITE") == b"OK"
+    client.send("SET", scene.key, "first")
+    cluster.run(0.05)
+    cluster.partition([scene.primary], [scene.successor, scene.third])
+    assert (scene.replies(client).pop(), client.ask("SET", scene.key, "second")) == (b"OK", b"OK")
+    cluster.run(3.0)
+    assert scene.final_values() == {b"second"}
+
+
 @pytest.mark.parametrize("sharding", ["on", "off"])
 @pytest.mark.parametrize("entry", ["successor", "third", "proxy"])
 def test_lost_pipeline_runs_once_and_in_order_although_the_primary_has_logged_it(entry: str, sharding: str) -> None:
