@@ -119,6 +119,8 @@ def test_nodes_take_turns_by_how_long_their_first_client_has_waited(name: str) -
         route.cluster.wait(lambda: len(route.writer.replies) == 2, 0.2)
         route.writer.replies.clear()
         assert served(clients) == [*range(number + 1)]
+        # A node has no place in the queue between a notification and its next subscription.
+        route.cluster.run(SETTLE_SECONDS)
 
 
 @pytest.mark.slow
