@@ -393,12 +393,15 @@ class RdbReader(rdb.Reader):
 
 def verify(file: BinaryIO, name: str) -> bool:
     """Raise TransferError unless a file begins with intact RDB data. Return whether that is all, or else seek to its end."""
-    remaining, checksum = file.seek(0, 2) - _CHECKSUM_BYTES, 0
+    remaining, checksum, data = file.seek(0, 2) - _CHECKSUM_BYTES, 0, b""
     file.seek(0)
     while remaining > 0 and (data := file.read(min(remaining, TRANSFER_BATCH_BYTES))):
         checksum = crc64(data, checksum)
         remaining -= len(data)
-    if checksum != 0 and checksum == int.from_bytes(file.read(), "little"):
+    stored = file.read()
+    is_right = checksum != 0 and checksum == int.from_bytes(stored, "little")
+    # The checksum also fits if the file has lost final bytes that were zero. The end mark is then among the last bytes.
+    if is_right and data[-1] == _END and stored[0] != _END:
         return True
     # Parsing finds the cause. It also accepts files without a checksum, and the preamble of an AOF.
     file.seek(0)
@@ -406,7 +409,7 @@ def verify(file: BinaryIO, name: str) -> bool:
     for _ in reader.entries(now_ms=0):
         pass
     file.seek(reader.position)
-    return False
+    return is_right
 
 
 def parse_entries(data: bytes, rest: Iterable[bytes] = ()) -> Iterator[Entry]:

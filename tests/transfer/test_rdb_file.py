@@ -12,6 +12,7 @@ from hypercache.errors import TransferError
 from hypercache.transfer.connection import CommandParser
 from hypercache.transfer.rdb_file import RDB_HEADER, Key, KeyCommands, RdbReader, RdbWriter, Unsupported, verify
 from hypercache.values import rdb
+from hypercache.values.crc64 import crc64
 from tests.conftest import program, redis_server
 from tests.transfer.data import connect, fill
 
@@ -110,3 +111,12 @@ def test_type_22_is_a_hash_only_in_files_of_valkey():
     assert (dict(value.items()), dict(value.deadlines)) == ({b"a": b"1", b"b": b"2"}, {b"a": 5000})
     with pytest.raises(TransferError, match="unknown value type 22"):
         entries(file_of(body, b"REDIS0012"))
+
+
+@pytest.mark.parametrize("last", [b"v", b"\xff"])
+def test_file_that_has_lost_a_final_zero_byte_is_damaged(last):
+    bodies = (b"REDIS0011\0\1k\5%04d%b\xff" % (number, last) for number in range(10_000))
+    files = [body + crc64(body).to_bytes(8, "little") for body in bodies]
+    assert verify(io.BytesIO(next(each for each in files if each[-8] == 0xFF)), "f")
+    with pytest.raises(TransferError):
+        verify(io.BytesIO(next(each for each in files if not each[-1])[:-1]), "f")
