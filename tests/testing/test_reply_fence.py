@@ -6,6 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from hypercache.cluster._limits import REPLY_ACKS_SECONDS
@@ -151,7 +152,7 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
     def serve_and_block(*arguments: Any) -> Deferred[Any]:
         reply, response = serve(*arguments), Deferred()
         host.sleep()
-        host.call_soon(response.callback, reply)
+        host.call_soon(response.callback, replace(reply, replies=reply.replies.replace(b"+OK", b"+NO")))
         return response
 
     with patch.object(CommandHandler, "handle", serve_and_block), patch.object(CommandHandler, "runner_for", return_value=None):
@@ -162,4 +163,5 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
         cluster.run(0.01)
     host.wake()
     cluster.run(10.0)
-    assert client.outcome == (b"", True)
+    # The write is resent, and this is the reply of the next primary.
+    assert client.outcome == (OK, False)

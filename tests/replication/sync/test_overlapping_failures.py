@@ -74,7 +74,8 @@ def test_a_failover_waits_until_a_silent_replica_is_marked_down(sharding):
     bank.transfer(bank.first, 0, 1, 30)
     bank.run(0.1)
     bank.kill(bank.first, durable=True)
-    bank.run(1.0)
+    # The third replica must fall silent just before the failover, which begins at once from level 6 on.
+    bank.run(0.001 if bank.state.feature_level >= 6 else 1.0)
     bank.pause(bank.third)
     await_failure(bank, bank.first)
     bank.run(0.05)
@@ -174,8 +175,11 @@ def test_a_replica_that_is_behind_serves_only_if_no_other_node_is_in_sync(shardi
 def test_a_replica_serves_if_it_finds_that_it_is_behind_when_it_is_the_last_one_in_sync():
     bank = Bank("on", size=4)
     log, (silent,) = bank.world.log, bystanders(bank)
+    log.change_members(tuple(sorted(bank.replicas)), (silent,))
+    bank.run(1.0)
     log.transfer(log.members[log.leader], bank.second)
     bank.run(1.0)
+    assert log.leader == bank.second
     replication(bank, bank.third).inbound.backlog_bytes = 0
     bank.stall(bank.second)
     bank.transfer(bank.first, 0, 1, 30)
