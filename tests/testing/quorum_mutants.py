@@ -293,7 +293,7 @@ def grants_leases_to_lagging_nodes() -> list[Any]:
 
 @mutant("deposed_leader")
 def grants_leases_without_read_index() -> list[Any]:
-    return [patch.object(ControlPlane, "read", lambda _self: succeed(None))]
+    return [patch.object(ControlPlane, "read", lambda _self, **_: succeed(None))]
 
 
 @mutant("former_primary_reads")
