@@ -8,13 +8,16 @@ plaintext link takes 5% longer. A SHA-512 call clears them in 0.4 µs.
 from __future__ import annotations
 
 from hashlib import sha512
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from zlib import crc32 as crc32_of_short
 
 try:
     from isal.isal_zlib import crc32 as crc32_of_long
 except ImportError:
     from zlib import crc32 as crc32_of_long
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 _LONG_BYTES: Final = 4096
 """From this size on isal is faster, including the cost of clearing the registers."""
@@ -28,4 +31,16 @@ def crc32(data: bytes) -> int:
         return crc32_of_short(data)
     checksum: int = crc32_of_long(data)
     _clear_vector_registers()
+    return checksum
+
+
+def crc32_of_all(pieces: Iterable[bytes]) -> int:
+    """Return the checksum of the concatenation of some buffers."""
+    checksum = 0
+    for piece in pieces:
+        if len(piece) < _LONG_BYTES:
+            checksum = crc32_of_short(piece, checksum)
+        else:
+            checksum = crc32_of_long(piece, checksum)
+            _clear_vector_registers()
     return checksum

@@ -110,17 +110,19 @@ class SegmentedLog:
         assert self._file is not None, "a log is begun or resumed first"
         return self._file
 
-    def _add(self, data: bytes) -> OSError | None:
+    def _add(self, *buffers: bytes) -> OSError | None:
         """Append data without syncing. If the disk is full, append nothing and return the error."""
-        file = self._opened
+        file, end = self._opened, self.end
         try:
-            file.append(data)
+            for data in buffers:
+                file.append(data)
+                end += len(data)
         except OSError as error:
             if translate_error(error, self.name) is None:
                 raise
             file.withdraw(self.end)
             return error
-        self.end += len(data)
+        self.end = end
         return None
 
     def _refuse(self, error: OSError, what: str) -> NoReturn:

@@ -20,7 +20,5 @@ PERSIST_SLICE_SECONDS: Final = 0.001
 PERSIST_REST_SECONDS: Final = 0.002
 # While this many bytes of moves and swaps wait for the disk, further ones are queued as the changed keys.
 PERSIST_RELOCATIONS_MAX_BYTES: Final = 4 << 20
-# Another thread writes a string from another node from this size on.
-PERSIST_RECEIVED_STRING_BYTES: Final = 4 * MIB
 # While this many bytes of received values wait for the disk in their serialized form, further ones are serialized again.
 PERSIST_ARRIVALS_MAX_BYTES: Final = 256 * MIB

@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
-from hypercache.changes._encoding_queue import EncodingQueue
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
-from hypercache.changes.outbox import COPIED, Change, Outbox
+from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
 from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
@@ -25,12 +24,11 @@ from hypercache.persistence._disk_watch import FULL, DiskWatch
 from hypercache.persistence.stores._limits import (
     PERSIST_ARRIVALS_MAX_BYTES,
     PERSIST_BATCH_BYTES,
-    PERSIST_RECEIVED_STRING_BYTES,
     PERSIST_RELOCATIONS_MAX_BYTES,
     PERSIST_RETRY_SECONDS,
     PERSIST_SYNC_SECONDS,
 )
-from hypercache.persistence.stores.records import Batch, batch_of_journals
+from hypercache.persistence.stores.records import Batch, Buffers, batch_of_journals
 from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
 
 if TYPE_CHECKING:
@@ -95,7 +93,6 @@ class StoreLog(Sink):
         self._changes = changes
         self._fsync = fsync
         self._clock = clock
-        self._encoder = EncodingQueue(clock)
         self._now_hlc = now_hlc
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
@@ -105,8 +102,7 @@ class StoreLog(Sink):
         # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
         self._journal_waiters: list[Callable[[str | None], None]] = []
         # The write in progress, and the callbacks that wait for it.
-        self._batch: bytes | None = None
-        self._is_slow = False  # whether it is too large to be written on the event loop (`Batch.is_slow`)
+        self._batch: bytes | Buffers | None = None
         self._awaited: list[Callable[[str | None], None]] = []
         self._sync_waiters: list[Callable[[str | None], None]] = []
         self._rotation_waiters: list[Callable[[int, str], None]] = []
@@ -336,7 +332,8 @@ class StoreLog(Sink):
             # replicas of quorum stores cannot wait for its end.
             held = {name: pending for name, pending in generation.items() if pending.store.level != QUORUM}
             generation = {name: pending for name, pending in generation.items() if name not in held}
-            if any(pending.keys.has_any(None, pending.store.dirty or {}) for pending in generation.values()):
+            # Their keys may build on a move in `_head`, which waits for the end too.
+            if any(pending.placed or pending.keys.has_any(None, pending.store.dirty or {}) for pending in generation.values()):
                 return False
         elif self._journal_waiters:
             self._waiting += self._journal_waiters
@@ -347,23 +344,9 @@ class StoreLog(Sink):
         self._pending, self._copies = held, b"" if copies else self._copies
         self._awaited, self._waiting = self._waiting, []
         batch = self._encode_changes(generation, levels, copies)
-        if batch.is_slow:
-            self._busy = True
-            frame = partial(self._journal.run, batch.take, self._framed)
-            if batch.frozen:
-                self._encoder.add((record for _, _, record in batch.frozen), frame)
-            else:
-                frame()
-        elif batch.count:
-            self._batch = batch.take()
+        if batch.count:
+            self._batch = batch.take_buffers()
         return True
-
-    def _framed(self, batch: bytes, error: BaseException | None) -> None:
-        if error is not None:
-            self._fail(error)
-            return
-        self._busy, self._batch, self._is_slow = False, batch, True
-        self._advance()
 
     def _advance(self) -> None:
         """Run the next operations until one has to wait for the disk."""
@@ -392,7 +375,7 @@ class StoreLog(Sink):
             else:
                 return
 
-    def _write(self, batch: bytes) -> None:
+    def _write(self, batch: bytes | Buffers) -> None:
         segments = self._segments
         if not segments.has_room(len(batch)) and self._clock.seconds() >= self._next_segment_at:
             self._begin_operation()
@@ -400,10 +383,8 @@ class StoreLog(Sink):
         elif self._fsync == ALWAYS:
             self._begin_operation()
             self._journal.write(segments, batch, self._written)
-        elif self._is_slow:
-            self._begin_operation()
-            self._journal.run(partial(segments.append_unsynced, batch), self._written)
         else:
+            # Even a large batch is written here. Replies do not wait for it, so a kill would lose the changes that follow it.
             error: BaseException | None = None
             try:
                 segments.append_unsynced(batch)
@@ -434,7 +415,7 @@ class StoreLog(Sink):
         """Handle the result of writing a batch."""
         if error is None:
             self.batches += 1
-            self._batch, self._is_slow = None, False
+            self._batch = None
             if self.full:
                 self.full = False
                 self.fault = ""
@@ -586,8 +567,7 @@ def _add_changes(
             before = batch.size
             special = batch.put_changed(store, name, changes, acknowledged)
             if special is not None:
-                # Encoding in steps delays the write, so the value needs the protection of a majority. No marker may precede it.
-                _add(batch, pending, name, *special, acknowledged, may_freeze=store.level == QUORUM and not levels)
+                _add(batch, pending, name, *special, acknowledged)
             elif batch.size - before < PERSIST_BATCH_BYTES:
                 break
     for store, changed in levels.items():
@@ -596,9 +576,7 @@ def _add_changes(
             batch.levels(store.name.encode(), reached, store.stamp)
 
 
-def _add(
-    batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps, *, may_freeze: bool
-) -> None:
+def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps) -> None:
     store = pending.store
     record = store.record(key)
     if record is not None:
@@ -610,11 +588,8 @@ def _add(
         # A flush may have removed the base of a deadline change, but not its result.
         if change.follows > store.floor and change.stamp == stamp and record.size > PERSIST_DEADLINE_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
-        elif not large or not _add_large(batch, pending, name, key, change, record, acknowledged.of(store.name, key)):
-            if may_freeze and (frozen := store.freeze_record(key)) is not None:
-                batch.put_last(name, key, frozen)
-            else:
-                batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
+        elif not large or not _add_large(batch, pending, name, key, record, acknowledged.of(store.name, key)):
+            batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
         if large:
             acknowledged.record_sent(store.name, key, stamp, is_full_value=True)
         return
@@ -626,7 +601,7 @@ def _add(
         batch.delete(name, key, stamp, store.vector_of(key, stamp))
 
 
-def _add_large(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, record: Record, logged_stamp: int) -> bool:
+def _add_large(batch: Batch, pending: _Pending, name: bytes, key: bytes, record: Record, logged_stamp: int) -> bool:
     """Log a large value without serializing it. Return False if that is not possible.
 
     It is logged as the commands since its logged version, or since the version that has arrived from another node.
@@ -638,10 +613,7 @@ def _add_large(batch: Batch, pending: _Pending, name: bytes, key: bytes, change:
     if deltas is None and arrival is not None:
         deltas = [] if arrival.stamp == record.stamp else _deltas_since(store, key, record, arrival.stamp)
         if deltas is not None:
-            batch.put_received(name, key, *arrival, is_string=False)
-    if deltas is None and change is COPIED and type(record.held) is bytes and record.size >= PERSIST_RECEIVED_STRING_BYTES:
-        batch.put_received(name, key, record.held, record.deadline, record.stamp, is_string=True)
-        return True
+            batch.put_received(name, key, *arrival)
     for each in deltas or ():
         batch.put_delta(name, key, record.deadline, each)
     return deltas is not None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections import deque
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -17,7 +18,7 @@ from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import halves, ttl_of
 from hypercache.core import COMPILED
-from hypercache.core.checksum import crc32
+from hypercache.core.checksum import crc32, crc32_of_all
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
 from hypercache.persistence.raft.records import BadRecord
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.persistence.disk import Disk
     from hypercache.store import Store
-    from hypercache.store._frozen_record import FrozenRecord
     from hypercache.store._relocation import Move, Swap
     from hypercache.store.operation_log import Delta, LoggedOperation
     from hypercache.store.table import Frozen, Row
@@ -80,29 +80,47 @@ declare(ReplicateData)
 _LAYOUT: Final = ReplicateData.LAYOUT
 
 
+class Buffers:
+    """The frames of a batch with large values. They are written one buffer after another, because joining them takes longer."""
+
+    __slots__ = ("_size", "buffers")
+
+    def __init__(self, pieces: list[bytes]) -> None:
+        self._size = sum(map(len, pieces))
+        self.buffers: list[bytes] = []
+        for is_large, run in groupby(pieces, lambda each: len(each) > PERSIST_BATCH_BYTES):
+            some = list(run)
+            self.buffers += some if is_large else [b"".join(some)]
+
+    def __len__(self) -> int:
+        return self._size
+
+
 class Batch:
     """Builder for the frames of one batch."""
 
-    __slots__ = ("_pieces", "count", "frozen", "is_slow", "size")
+    __slots__ = ("_pieces", "count", "size")
 
     def __init__(self) -> None:
-        self._pieces: list[Any] = []  # frames, or the functions that return those of `put_received`
-        self.is_slow = False  # whether `take` has a large value to copy. Another thread may call it
-        self.frozen: list[tuple[bytes, bytes, FrozenRecord]] = []  # encode these before `take`
+        self._pieces: list[bytes] = []
         self.count = self.size = 0  # number of records, and their size in bytes
 
     def take(self) -> bytes:
         """Return the frames and reset the builder."""
-        while self.frozen:
-            store, key, record = self.frozen.pop()
-            self.put(store, key, record.value, record.deadline, record.stamp)
         self.count = 0
         return self.take_frames()
 
+    def take_buffers(self) -> bytes | Buffers:
+        """Like `take`, without copying large values."""
+        if self.size <= PERSIST_BATCH_BYTES:
+            return self.take()
+        pieces, self._pieces, self.count, self.size = self._pieces, [], 0, 0
+        return Buffers(pieces)
+
     def take_frames(self) -> bytes:
         """Return the frames so far. The batch continues."""
-        data = b"".join([each() if callable(each) else each for each in self._pieces] if self.is_slow else self._pieces)
-        self._pieces, self.size, self.is_slow = [], 0, False
+        data = b"".join(self._pieces)
+        self._pieces, self.size = [], 0
         return data
 
     def put(self, store: bytes, key: bytes, value: bytes, deadline: int, stamp: int, vector: dict[int, int] | None = None) -> None:
@@ -113,25 +131,9 @@ class Batch:
         else:
             self._add(_SET, ttl, store, key, value, stamp)
 
-    def put_last(self, store: bytes, key: bytes, record: FrozenRecord) -> None:
-        """Add a record at the end of the batch, because the number of its frames is not known yet."""
-        self.frozen.append((store, key, record))
-        self.is_slow = True
-
-    def put_received(self, store: bytes, key: bytes, data: bytes, deadline: int, stamp: int, *, is_string: bool) -> None:
-        """Like `put`, for a large value from another node. Its frames are made only by `take`."""
-        message = replace(set_message(store.decode(), key, b"" if is_string else Encoded(), ttl_of(deadline, stamp)), value=data)
-        own = Batch()
-        own.count = self.count
-
-        def frames() -> bytes:
-            own._put_parts(message, stamp, None)
-            return own.take()
-
-        self._pieces.append(frames)
-        self.count += -(-len(data) // PERSIST_PART_BYTES)
-        self.size += len(data)
-        self.is_slow = True
+    def put_received(self, store: bytes, key: bytes, data: bytes, deadline: int, stamp: int) -> None:
+        """Like `put`, for the bytes of an `Encoded`."""
+        self._put_parts(replace(set_message(store.decode(), key, Encoded(), ttl_of(deadline, stamp)), value=data), stamp, None)
 
     def put_pieces(
         self,
@@ -259,17 +261,17 @@ class Batch:
 
     def _add_extended(self, message: ReplicateData, stamp: int, more: More | None) -> None:
         head = encode_extension(Extension(self.count, stamp=stamp, more=more), b"")
-        payload = b"".join((head, *message.encode_pieces()))
-        self._pieces += (HEADER.pack(MAGIC_NUMBER, EXTENDED_VERSION, ReplicateData.TYPE, len(payload), crc32(payload)), payload)
+        pieces = (head, *message.encode_pieces())
+        size = sum(map(len, pieces))
+        self._pieces += (HEADER.pack(MAGIC_NUMBER, EXTENDED_VERSION, ReplicateData.TYPE, size, crc32_of_all(pieces)), *pieces)
         self.count += 1
-        self.size += len(payload) + HEADER_BYTES
+        self.size += size + HEADER_BYTES
 
     def _put_parts(self, message: ReplicateData, stamp: int, vector: dict[int, int] | None) -> None:
         first, size = self.count, len(message.value)
         if size <= PERSIST_PART_BYTES:
             self._add_extended(message, stamp, None if vector is None else More(vector))
             return
-        # Avoid copying the large value until it is framed.
         view: Any = memoryview(message.value)
         for offset in range(0, size, PERSIST_PART_BYTES):
             part = replace(message, value=view[offset : offset + PERSIST_PART_BYTES])

@@ -13,7 +13,7 @@ from hypercache.errors import StorageError
 from hypercache.persistence._limits import RAFT_LOOP_WRITE_MAX_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES
 from hypercache.persistence.segments import SegmentedLog, segment_name
-from hypercache.persistence.stores.records import END, FORMAT, SEGMENT
+from hypercache.persistence.stores.records import END, FORMAT, SEGMENT, Buffers
 from hypercache.wire.messages import LogBatch, StoreFile
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ class StoreSegments(SegmentedLog):
         """Return whether a batch of ``size`` bytes goes into the last segment."""
         return super().has_room(size + BATCH_END_BYTES)
 
-    def append(self, batch: bytes) -> int | None:
+    def append(self, batch: bytes | Buffers) -> int | None:
         """Append a small batch to the page cache.
 
         Returns the descriptor that must be synced before any other call, after which the caller calls `synced`. Returns None if
@@ -129,18 +129,17 @@ class StoreSegments(SegmentedLog):
             raise self._failed(error) from error
         self._durable = self.end
 
-    def write(self, batch: bytes) -> None:
+    def write(self, batch: bytes | Buffers) -> None:
         """Append a batch and sync it. Raises DiskFullError, with nothing written, if it does not fit."""
         self.append_unsynced(batch)
         self.sync()
 
-    def append_unsynced(self, batch: bytes) -> None:
+    def append_unsynced(self, batch: bytes | Buffers) -> None:
         """Append a batch without syncing. Raises DiskFullError, with nothing written, if it does not fit."""
-        # Unlike `+`, this lets other threads run while it copies a large batch.
-        data = b"".join((batch, LogBatch(self._durable).encode_frame()))
+        mark, begin = LogBatch(self._durable).encode_frame(), self.end
         # Every batch passes here, and `_translate_errors` would cost as much as the write.
         try:
-            full = self._add(data)
+            full = self._add(*batch.buffers, mark) if isinstance(batch, Buffers) else self._add(batch + mark)
             if full is not None:
                 # Sync, so that the truncated data cannot reappear after the next append.
                 self._opened.sync()
@@ -148,8 +147,8 @@ class StoreSegments(SegmentedLog):
                 self._refuse(full, f"{self.name} cannot grow")
         except OSError as error:
             raise self._failed(error) from error
-        self.size += len(data)
-        self.written += len(data)
+        self.size += self.end - begin
+        self.written += self.end - begin
 
     def sync(self) -> None:
         """Make all appended data durable."""

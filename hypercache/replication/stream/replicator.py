@@ -20,7 +20,7 @@ from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.core import COMPILED
 from hypercache.interfaces import IReplicator
-from hypercache.levels import QUORUM
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATION_RETRY_MAX_MS
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
@@ -602,7 +602,7 @@ class RingReplicator(Sink):
 
     def value_moving(self, move: Move) -> None:
         """Queue a local move for the members that hold both keys (`Sink`)."""
-        if not move.is_local:
+        if not move.is_local or move.source.level != ASYNC:
             return
         self._queue_collected()
         self._plans.forget()

@@ -1,4 +1,4 @@
-"""A large value from another node is logged as it has arrived, and another thread copies and writes it."""
+"""A large value from another node is logged as it has arrived, and without delaying the changes that follow it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DATA = bytes(encoded(List([b"%1000d" % number for number in range(300)])))
 
 @pytest.fixture(params=["everysec", "always"])
 def node(request, monkeypatch):
-    monkeypatch.setattr(log, "PERSIST_RECEIVED_STRING_BYTES", len(DATA))
+    monkeypatch.setattr(records, "PERSIST_BATCH_BYTES", 50_000)
     started = StoreNode(SimulatedDisk(), "mode=log", f"fsync={request.param}", "segment=1mb")
     started.settle()
     return started
@@ -42,9 +42,9 @@ def assert_recovered(node):
 
 @pytest.mark.parametrize("part_bytes", [100_000, len(DATA), len(DATA) - 1])
 @pytest.mark.parametrize("change", ["none", "string", "delta"])
-def test_event_loop_neither_serializes_nor_writes_it(node, monkeypatch, part_bytes, change):
+def test_it_is_not_serialized_again(node, monkeypatch, part_bytes, change):
     monkeypatch.setattr(records, "PERSIST_PART_BYTES", part_bytes)
-    store, size = node.store, node.kept._segments.size
+    store = node.store
     store.put(b"before", b"v")
     receive(node, is_string=change == "string")
     if change == "delta":
@@ -54,7 +54,6 @@ def test_event_loop_neither_serializes_nor_writes_it(node, monkeypatch, part_byt
     with monkeypatch.context() as patch:
         patch.setattr(replica, "encoded", lambda _: pytest.fail("it was serialized again"))
         node.turn()
-        assert node.kept._segments.size == size
         node.work()
     assert_recovered(node)
 
@@ -75,12 +74,25 @@ def test_only_a_limited_size_waits_in_its_serialized_form(node, monkeypatch):
     assert_recovered(node)
 
 
-def test_a_write_that_hangs_makes_the_disk_sick(node):
-    receive(node)
+@pytest.mark.parametrize("fsync", ["no", "everysec"])
+@pytest.mark.parametrize("is_string", [False, True])
+def test_a_kill_loses_no_change_of_an_earlier_iteration(fsync, is_string):
+    node = StoreNode(SimulatedDisk(), "mode=log", f"fsync={fsync}", "segment=16mb")
+    node.settle()
+    receive(node, is_string=is_string)
     node.turn()
-    node.journal.work()
-    node.clock.pump([0.1] * 30)
-    assert node.kept._log.disk_watch.fault
+    node.store.put(b"acknowledged", b"v")
+    node.turn()
+    assert node.again("mode=log", "segment=1mb", disk=copied(node.disk)).held() == node.held()
+
+
+def test_it_is_written_without_a_copy(monkeypatch):
+    monkeypatch.setattr(records, "PERSIST_BATCH_BYTES", 50_000)
+    batch = records.Batch()
+    batch.put(b"default", b"before", b"v", 0, 1)
+    batch.put_received(b"default", b"k", DATA, 0, 2)
+    batch.put(b"default", b"after", b"v", 0, 3)
+    assert [each is DATA for each in batch.take_buffers().buffers] == [False, True, False]
 
 
 def test_stop_waits_for_it(node):

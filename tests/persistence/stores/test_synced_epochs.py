@@ -9,8 +9,7 @@ import pytest
 from hypercache.replication.quorum.model.views import SlotViews
 from hypercache.slots import slot_of
 from hypercache.testing.sim.disk import SimulatedDisk
-from tests.harness.frozen import STEP_SECONDS, Encodings
-from tests.persistence.stores.nodes import StoreNode, client_of, copied
+from tests.persistence.stores.nodes import StoreNode, copied
 
 if TYPE_CHECKING:
     from hypercache.store import Store
@@ -151,24 +150,3 @@ def test_store_recreated_while_the_node_was_down_starts_empty() -> None:
     node.settle()
     again = node.again(*ALWAYS, disk=copied(node.disk))
     assert defined(again, 7).get(b"old") is None
-
-
-@pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
-def test_a_large_value_is_encoded_in_steps_and_logged_as_it_was(settings: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
-    encodings, node = Encodings(monkeypatch), StoreNode(SimulatedDisk(), *settings)
-    client, written = client_of(node), []
-    client.session.store = defined(node)
-    client.run("RPUSH", "k", *range(10_000))
-    client.run("SET", "after", "v")
-    node.kept._log.wait(written.append)
-    node.settle()
-    client.run("RPUSH", "k", "later")
-    assert written == []
-    while not written:
-        node.clock.advance(STEP_SECONDS)
-        node.work()
-    node.settle()
-    assert (written, encodings.begun, encodings.at_once) == ([None], 1, [])
-    again = node.again(*settings, disk=copied(node.disk))
-    defined(again)
-    assert again.held(NAME) == node.held(NAME)
