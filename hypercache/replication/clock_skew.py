@@ -2,7 +2,7 @@
 
 A node refuses stamps that are more than `replication.clock_skew_max` ahead of its clock. While this node's clock is ahead of most
 others, its writes could not be replicated, so it refuses them. Once the clock is correct again, the stamps issued in the meantime
-are rewritten and their records are replicated.
+are rewritten and their records are replicated. Within the limit, a failover moves the stamps past the failed member's clock.
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ from hypercache.levels import ASYNC
 from hypercache.serving.reasons import CLOCK_AHEAD
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.ring import View
     from hypercache.store import Keyspace, Store
 
 _log = Logger()
@@ -44,6 +45,7 @@ class ClockSkewMonitor:
         self._skew_max_ms = skew_max_ms
         # By connected member: how far its clock is ahead of the local monotonic clock, in milliseconds.
         self._offsets: dict[int, int] = {}
+        self._last_offsets: dict[int, int] = {}  # the same for the members that have disconnected
         self._was_ahead = False
 
     # Input from members
@@ -56,16 +58,35 @@ class ClockSkewMonitor:
     def link_up(self, link: PeerLink) -> None:
         """Record the clock in a member's greeting. Base peers send none."""
         if link.greeting is not None:
+            self._last_offsets.pop(link.node_id, None)
             self._offsets[link.node_id] = (link.greeting.clock >> _HLC_BITS) - self._steady_ms()
 
     def link_down(self, link: PeerLink) -> None:
-        """Drop the offset of a disconnected member."""
-        self._offsets.pop(link.node_id, None)
+        """Stop counting the offset of a disconnected member."""
+        if link.node_id in self._offsets:
+            self._last_offsets[link.node_id] = self._offsets.pop(link.node_id)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Keep the offset, since it is the same member."""
 
     # Consequences
+
+    def ring_changed(self, old: View, new: View) -> None:
+        """Let the writes after a failover win over those that it has lost."""
+        if failed := set(old.live).difference(new.live):
+            self.overtake(failed)
+
+    def overtake(self, failed: Iterable[int]) -> None:
+        """Make all future stamps exceed those that some members may have issued until now (consistency.md, rule 7).
+
+        A member's stamps follow its own clock, or that of a member whose stamps it has received.
+        """
+        offsets = [*self._offsets.values(), *(self._last_offsets[each] for each in failed if each in self._last_offsets)]
+        steady_ms, now_ms = self._steady_ms(), self._now_ms()
+        latest_ms = max((steady_ms + each for each in offsets if steady_ms + each - now_ms < self._skew_max_ms), default=0)
+        if latest_ms > now_ms:
+            for store in filter(_is_corrected, self._keyspace.kept()):
+                store.observe(make_stamp(latest_ms + 1, 0))
 
     def seconds_ahead(self) -> int:
         """Return by how many seconds this clock is ahead of most others, if they would refuse its stamps; otherwise 0."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache.changes.stamps import milliseconds_of
 from hypercache.slots import slot_of
 from tests.conftest import below_level_6
 from tests.harness.simulated import KEYS, SimulatedCluster
@@ -232,3 +233,34 @@ def test_outcome_is_unknown_if_no_primary_follows() -> None:
 def test_no_write_is_resent_below_feature_level_6() -> None:
     scene = Scene()
     scene.assert_unknown(lose_writes(scene, scene.third, ("INCR", scene.key)))
+
+
+def with_fast_primary(seconds: float) -> Scene:
+    """Return a scene in which the others know the primary's clock only from its heartbeats."""
+    scene = Scene("resp.databases=8")
+    scene.cluster.world.machines[scene.primary].ahead = seconds
+    scene.cluster.run(2.0)
+    return scene
+
+
+@pytest.mark.parametrize("seconds", [5, 50])
+@pytest.mark.parametrize("database", [0, 7])
+@pytest.mark.parametrize("entry", ["successor", "third"])
+def test_first_run_at_a_primary_with_a_fast_clock_does_not_replace_later_writes(entry: str, database: int, seconds: float) -> None:
+    scene = with_fast_primary(seconds)
+    client = scene.cluster.client(getattr(scene, entry))
+    assert client.ask("SELECT", database) == b"OK"
+    scene.cut_off(scene.successor, scene.third)
+    assert (client.ask("SET", scene.key, "first"), client.ask("SET", scene.key, "second")) == (b"OK", b"OK")
+    scene.final_values()
+    assert client.ask("GET", scene.key) == b"second"
+
+
+@pytest.mark.parametrize(("seconds", "is_overtaken"), [(50, True), (70, False)])
+def test_failover_moves_the_stamps_past_a_clock_that_is_within_the_limit(seconds: float, is_overtaken: bool) -> None:
+    scene = with_fast_primary(seconds)
+    cluster, successor = scene.cluster, scene.cluster.node(scene.successor)
+    cluster.kill(scene.primary)
+    cluster.wait(lambda: scene.primary not in successor.sharding.ring.committed.live)
+    ahead_ms = milliseconds_of(successor.keyspace.stores["default"].next_stamp()) - successor.keyspace.now_ms
+    assert (ahead_ms >= 49_000) == is_overtaken

@@ -1,13 +1,14 @@
 """Decides whether the writes that a member had forwarded to a failed primary may run again (consistency.md, rule 15).
 
 They may if this node's copy cannot have their effect. Replication sends whole versions of keys, so a merge that comes later picks
-the version of one of the two runs, and never adds them up.
+the version of one of the two runs, and never adds them up. The second run must get the later stamp.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hypercache.listeners import Listeners
 from hypercache.replication.stream._begun_requests import may_have_begun
 from hypercache.replication.sync.failover import Outcome
 
@@ -23,6 +24,7 @@ class LostWrites:
     """Knows the agreed history of each failover, and whether this node has got changes beyond it. ``boot`` is this node's."""
 
     def __init__(self, ring: Ring, failover: Failover, inbound: InboundStreams, boot: int) -> None:
+        self.running_again: Listeners[[tuple[int]]] = Listeners()  # gets the failed node, before its lost writes run here
         self._ring = ring
         self._failover = failover
         self._boot = boot
@@ -49,7 +51,10 @@ class LostWrites:
         if not max(self._earlier_move, self._merged_version + 1) <= lost.version <= failed.view.version:
             return False
         tables = (failed.begun, *(each.begun for each in failed.responses))
-        return not any(may_have_begun(table, sender, lost.number) for table in tables)
+        if any(may_have_begun(table, sender, lost.number) for table in tables):
+            return False
+        self.running_again((lost.node_id,))
+        return True
 
     def merged(self) -> None:
         """Record that this node takes a version from a copy that is not in sync."""

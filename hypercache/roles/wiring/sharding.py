@@ -125,6 +125,8 @@ class ShardingWiring(DataPlane):
         self.clock_skew = ClockSkewMonitor(
             keyspace, self.replication.changes, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds
         )
+        self.ring.committed_changed.subscribe(self.clock_skew.ring_changed)
+        self.replication.lost_writes.running_again.subscribe(self.clock_skew.overtake)
         self.quorum = QuorumStores(
             identity.boot,
             keyspace,
