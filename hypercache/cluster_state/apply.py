@@ -68,7 +68,7 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.state import ControlState, Level
 from hypercache.errors import MalformedMessageError
-from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -106,6 +106,8 @@ def apply_configuration(state: ControlState, voters: tuple[int, ...], learners: 
     """Record a committed, non-joint Raft configuration."""
     if (voters, learners) == (state.voters, state.learners):
         return state
+    if voters != state.voters and state.feature_level >= FAST_FAILOVER_LEVEL:
+        state = members.begin_voter_epoch(state)
     return msgspec.structs.replace(state, voters=voters, learners=learners, version=state.version + 1)
 
 

@@ -84,6 +84,7 @@ class ConfirmFence(_Command, frozen=True):
     node_id: int
     voter: int
     since: int  # its `Member.unfenced_since`; the command has no effect on a mismatch
+    voter_epoch: int = 0  # likewise, `ControlState.voter_epoch`
 
 
 class ReportTimeouts(_Command, frozen=True):

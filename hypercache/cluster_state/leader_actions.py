@@ -281,7 +281,8 @@ def _remove_drained(state: ControlState, view: GroupView) -> RemoveMember | None
         return None
     for node_id in sorted(state.members):
         leaves = state.members[node_id].state is MemberState.LEAVING and not state.in_ring(node_id)
-        if node_id in view.draining and node_id in view.reachable:
+        # The fence of a member is part of its record.
+        if state.members[node_id].unfenced_since or (node_id in view.draining and node_id in view.reachable):
             continue
         if leaves and not state.in_group(node_id) and node_id not in view.voters and node_id not in view.learners:
             return RemoveMember(node_id)

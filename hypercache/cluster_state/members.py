@@ -132,13 +132,19 @@ def confirm_fence(state: ControlState, command: ConfirmFence) -> Effect:
     known = state.members.get(command.node_id)
     if known is None:
         return _unknown(state, command.node_id)
-    if not known.unfenced_since or known.unfenced_since != command.since:
-        # Other voters were faster, or it has restarted.
+    if not known.unfenced_since or (known.unfenced_since, state.voter_epoch) != (command.since, command.voter_epoch):
+        # Other voters were faster, it has restarted, or the voters have changed.
         return Effect(state)
     confirmed = {*known.fenced_by, command.voter}
     if 2 * len(confirmed.intersection(state.voters)) >= len(state.voters):
         return Effect(_with(state, msgspec.structs.replace(known, unfenced_since=0, fenced_by=())))
     return Effect(_with(state, msgspec.structs.replace(known, fenced_by=tuple(sorted(confirmed)))))
+
+
+def begin_voter_epoch(state: ControlState) -> ControlState:
+    """Count a change of the voters. They must confirm the fences again."""
+    members = {node_id: msgspec.structs.replace(member, fenced_by=()) for node_id, member in state.members.items()}
+    return msgspec.structs.replace(state, members=members, voter_epoch=state.voter_epoch + 1)
 
 
 def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Effect:

@@ -111,7 +111,7 @@ class Member(msgspec.Struct, frozen=True):
     lease_ms: int = 0
     # The ring version in which it was marked down, while it may still serve its unsharded stores; otherwise 0.
     unfenced_since: int = 0
-    fenced_by: tuple[int, ...] = ()  # the nodes that have confirmed since then that their promises to it have ended
+    fenced_by: tuple[int, ...] = ()  # the voters of this epoch that have confirmed since then that their promises have ended
 
     @property
     def may_vote(self) -> bool:
@@ -402,13 +402,14 @@ class ControlState(msgspec.Struct, frozen=True):
     former_rings: tuple[FormerRing, ...] = ()  # oldest first; none below feature level 5
     any_slot_takers: tuple[int, ...] = ()  # the members whose current boots apply the changes of non-members, sorted
     past_failovers: Mapping[int, PastFailover] = {}  # by the id of the failed node; none below feature level 5
-    # These six are empty below feature level 6.
+    # These seven are empty below feature level 6.
     used_stores: tuple[str, ...] = ()  # the ``async`` stores that have held a key, sorted
     losses: tuple[Loss, ...] = ()  # oldest first
     awaited_copies: tuple[Loss, ...] = ()  # each until its holder is in sync or has left the ring
     unrelated_losses: Mapping[str, int] = {}  # by remote, how many of `data_losses` concerned none of its stores
     unmapped_losses: int = 0  # how many of them concerned no store that a database number selects
     imports: tuple[Import, ...] = ()  # oldest first
+    voter_epoch: int = 0  # increases with each change of `voters`
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -495,6 +496,7 @@ class _Stored(msgspec.Struct, frozen=True):
     unrelated_losses: tuple[tuple[str, int], ...] = ()
     unmapped_losses: int = 0
     imports: tuple[Import, ...] = ()
+    voter_epoch: int = 0
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -537,6 +539,7 @@ def encode_state(state: ControlState) -> bytes:
             unrelated_losses=tuple(sorted(state.unrelated_losses.items())),
             unmapped_losses=state.unmapped_losses,
             imports=state.imports,
+            voter_epoch=state.voter_epoch,
         )
     )
 
@@ -584,4 +587,5 @@ def decode_state(data: bytes) -> ControlState:
         unrelated_losses=dict(stored.unrelated_losses),
         unmapped_losses=stored.unmapped_losses,
         imports=stored.imports,
+        voter_epoch=stored.voter_epoch,
     )

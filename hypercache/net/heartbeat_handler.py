@@ -28,14 +28,16 @@ def _ignore_clock(node_id: int, now_ms: int) -> None:
 class HeartbeatHandler:
     """Responds to Heartbeat. ``on_peer_clock`` is called with the sender's node id and its time in Unix milliseconds.
 
-    ``promise`` gets the sender's node id, and returns whether the heartbeat postpones the sender's failover.
+    ``promise`` gets the sender's node id and its voter epoch, if any, and returns whether the heartbeat postpones its failover.
     """
 
     message_type = Heartbeat.TYPE
     requires_auth = True
 
     def __init__(
-        self, on_peer_clock: Callable[[int, int], None] = _ignore_clock, promise: Callable[[int], bool] = lambda _: True
+        self,
+        on_peer_clock: Callable[[int, int], None] = _ignore_clock,
+        promise: Callable[[int, int | None], bool] = lambda *_: True,
     ) -> None:
         self._promise = promise
         self._on_peer_clock = on_peer_clock
@@ -46,4 +48,6 @@ class HeartbeatHandler:
         if refusal is not None:
             return refusal
         self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)
-        return HeartbeatResponse(message.timestamp, Status.SUCCESS if self._promise(message.node_id) else Status.RETRY_LATER)
+        more = None if context.extension is None else context.extension.more
+        is_promised = self._promise(message.node_id, None if more is None else more.view)
+        return HeartbeatResponse(message.timestamp, Status.SUCCESS if is_promised else Status.RETRY_LATER)

@@ -122,10 +122,10 @@ class Consensus:
         # While True, ticks accumulate, and must be delivered before any other input to the core.
         self._sleeps = False
         self._seen = self._view()
-        # The latest term whose leader this node has heard, and the last clock times at which it heard that one and an earlier one.
-        # It may have heard one just before its start.
-        self._heard_term = 0
-        self._heard_at = self._heard_earlier_at = clock.seconds()
+        # The latest term from whose leader this node has received a message, and the clock times of the last messages from that
+        # leader and from an earlier one. It may have received one just before its start.
+        self._contact_term = 0
+        self._contact_at = self._earlier_contact_at = clock.seconds()
 
     # Life cycle
 
@@ -204,9 +204,9 @@ class Consensus:
             elif isinstance(message, ReadIndex):
                 self._deliver_ticks()
         if isinstance(message, (AppendEntries, InstallSnapshot)) and message.term >= self.raft.term:
-            if message.term > self._heard_term:
-                self._heard_term, self._heard_earlier_at = message.term, self._heard_at
-            self._heard_at = self._clock.seconds()
+            if message.term > self._contact_term:
+                self._contact_term, self._earlier_contact_at = message.term, self._contact_at
+            self._contact_at = self._clock.seconds()
         try:
             self.raft.step(sender, message, exchange)
         except MalformedMessageError:
@@ -271,7 +271,9 @@ class Consensus:
         term, leader, _ = self._seen
         if leader == self.raft.node_id and term != self.raft.term:
             return 0.0
-        return float(self._clock.seconds() - (self._heard_earlier_at if self._heard_term == self.raft.term else self._heard_at))
+        return float(
+            self._clock.seconds() - (self._earlier_contact_at if self._contact_term == self.raft.term else self._contact_at)
+        )
 
     @property
     def leads(self) -> bool:
@@ -331,7 +333,7 @@ class Consensus:
             leader_changed = self._seen[:2] != view[:2]
             self.leaderships += leader_changed and self.leads
             if leader_changed and self._seen[1] == raft.node_id:
-                self._heard_at = self._heard_earlier_at = self._clock.seconds()
+                self._contact_at = self._earlier_contact_at = self._clock.seconds()
             self._seen = view
             if leader_changed:
                 self._proposals.leader_changed()

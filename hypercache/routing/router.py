@@ -388,16 +388,20 @@ class Router:
     def _checked(self, session: Session, store: Store, call: Call, entries: Sequence[Command]) -> Call:
         """Wrap ``call`` so that it replies MOVED if the command's slot has moved by the time it runs.
 
-        The command may have waited for its keys, for memory or for a script.
+        The command may have waited for its keys, for memory or for a script. A script that must be held gets MOVED too.
         """
-        if store.source is None and store.pressure is None and not any(entry.runs_script for entry in entries):
+        admission = session.server.admission
+        may_wait = store.source is not None or store.pressure is not None or admission.script_delay is not None
+        if not may_wait and not any(entry.runs_script for entry in entries):
             return call
 
         # Slots with a redirected command. Later commands on them are redirected too, to keep their order if the slot returns.
         passed: set[int] = set()
 
         def checked(entry: Command, request: list[bytes]) -> bytes:
-            owned = _NONE_OWNED if session.forwarded and store.level == ASYNC and session.interruption() else self.owned(store)
+            is_held = admission.script_delay is not None and admission.script_delay(session, entry, request) is not None
+            is_given_up = session.forwarded and store.level == ASYNC and session.interruption()
+            owned = _NONE_OWNED if is_held or is_given_up else self.owned(store)
             if owned is not None or passed:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
                 if not slots and self._uses_one_primary(session) and not _is_for_this_node(entry):

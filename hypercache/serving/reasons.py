@@ -18,7 +18,8 @@ class Event(Enum):
     VIEW_REGAINED = "view regained"  # the same, but other nodes may have been without a leader, and served on their own
     CONFIRMATION_FAILED = "confirmation failed"  # no leader has answered such a read
     REJOINED = "rejoined"  # it is marked up and linked to all live members, or has waited long enough for that
-    MAJORITY_SILENT = "majority silent"  # a majority of three or more voters may be about to replace it
+    MAJORITY_LATE = "majority late"  # a majority of three or more voters may be about to replace it
+    MAJORITY_SILENT = "majority silent"  # the same, and that is not explained by busy voters or a short delay
     MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or no store needs a majority any more
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
@@ -106,6 +107,7 @@ _MINORITY_RULES: Final = (
     Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)),
     Rule(_REFUSE, (Request.PROBE,), (StoreKind.EXCLUSIVE, StoreKind.QUORUM, StoreKind.RAFT)),
 )
+_EXCLUSIVE_HELD: Final = Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), (StoreKind.EXCLUSIVE,))
 _CONFIRMATION_ENDED: Final = (Event.VIEW_CONFIRMED, Event.VIEW_REGAINED, Event.CONFIRMATION_FAILED)
 
 FORKED: Final = Reason(
@@ -175,12 +177,19 @@ CUT_OFF: Final = Reason(
     # Sentinel clients look for the primary again after this error.
     code="READONLY",
 )
+MAJORITY_LATE: Final = Reason(
+    "majority late",
+    "it waits for a majority of the voters to respond",
+    set_by=(Event.MAJORITY_LATE,),
+    cleared_by=(Event.MAJORITY_SILENT, Event.MAJORITY_CONFIRMED),
+    rules=(_EXCLUSIVE_HELD, Rule(_HOLD, (Request.SCRIPT_WRITE,), (StoreKind.SCRIPTED,))),
+)
 NO_MAJORITY: Final = Reason(
     "no majority",
     _MINORITY_TEXT,
     set_by=(Event.MAJORITY_SILENT,),
     cleared_by=(Event.MAJORITY_CONFIRMED,),
-    rules=(Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), (StoreKind.EXCLUSIVE,)), *_MINORITY_RULES),
+    rules=(_EXCLUSIVE_HELD, *_MINORITY_RULES),
     code=CUT_OFF.code,
 )
 NO_LEADER: Final = Reason(
@@ -230,6 +239,7 @@ REASONS: Final = (
     LOG_BLOCKED,
     CUT_OFF,
     NO_MAJORITY,
+    MAJORITY_LATE,
     NO_LEADER,
     ELECTION_OVERDUE,
     VIEW_UNCONFIRMED,

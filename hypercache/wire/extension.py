@@ -80,7 +80,7 @@ class More(msgspec.Struct, frozen=True):
 
     version_vector: dict[int, int] | None = None  # node id to counter
     retry_after: int | None = None  # milliseconds
-    view: int | None = None  # the ring version of a slot's view
+    view: int | None = None  # the ring version of a slot's view; with a Heartbeat, the sender's voter epoch
     follows: int = 0  # the stamp that this change follows; 0 for none
     part: Part | None = None  # set in fragments
 

@@ -132,6 +132,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         awaited_copies=(Loss(LossKind.UNCHECKED, ("db1",), holder=3),),
         unrelated_losses={"west": 1},
         unmapped_losses=1,
+        voter_epoch=2,
         imports=(Import("old:6379", 9, {"id": 14}, "has not finished", "10.0.0.1", 6379, -1, 5, b"lineage"),),
     )
     # Every field is set, so that a lost one is detected.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from itertools import count
+from itertools import count, product
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -173,3 +173,20 @@ def test_a_freeze_during_slow_work_causes_a_failover_and_no_ok(tmp_path: Path, s
             primary.resume()
         with pytest.raises(redis.ConnectionError):
             slow.result(PATIENCE_SECONDS)
+
+
+def test_scripts_wait_while_both_other_voters_are_busy(tmp_path: Path) -> None:
+    script = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "n")
+    with ExitStack() as stack, ThreadPoolExecutor(6) as pool:
+        cluster = start(tmp_path, stack, tls=False)
+        assert run(cluster.nodes[0], script) == [1]
+        calls = [run(node, ("INFO", "commandstats"))[0].get("cmdstat_incr") for node in cluster.nodes]
+        (primary,) = (node for node, each in zip(cluster.nodes, calls, strict=True) if each)
+        slow = [pool.submit(run, node, ("DEBUG", "SLEEP", 5)) for node in cluster.nodes if node is not primary]
+
+        def count_until_done(member: NodeProcess, transaction: bool) -> int:
+            return sum(1 for _ in iter(lambda: run(member, script, transaction=transaction) and slow[0].done(), True)) + 1
+
+        counters = [pool.submit(count_until_done, *each) for each in product((primary, cluster.proxies[0]), (False, True))]
+        assert sum(each.result() for each in counters) + 1 == int(run(primary, ("GET", "n"))[0])
+        assert failovers(cluster) == 0

@@ -19,7 +19,7 @@ _ROUNDS_COUNT: Final = 4
 
 
 class Succession:
-    """Lets the voters campaign in the order of their ids. Pre-vote protects a leader that the others still hear.
+    """Lets the voters campaign in the order of their ids. Pre-vote protects a leader whose messages the others still receive.
 
     ``reaches`` returns whether a member is linked and not suspected.
     """

@@ -164,6 +164,7 @@ class Reconciler:
         self._plugins = plugins  # the names of this node's store plug-ins, sorted
         self._checked_at = self._due_at = 0.0
         self._is_cut_off = False
+        self._voter_epoch, self._voter_epoch_since = -1, 0.0  # the latest one, and when this node first saw it
         self._suspicions_count_from = 0.0  # the clock time from which this node may mark members down
         # The leader that got this node's last reports, and the kinds of them that were not empty.
         self._reported_to = 0
@@ -355,7 +356,7 @@ class Reconciler:
         detector.timeouts = {node_id: member.failover_ms / 1000 for node_id, member in watched.items()}
         for node_id, member in watched.items():
             last_received = self._last_received(node_id)
-            # The promises to an unfenced member must end, even if it is heard again.
+            # The promises to an unfenced member must end, even if messages from it arrive again.
             if last_received is not None and not member.unfenced_since:
                 detector.record_arrival(node_id, last_received)
         before, silent = self.suspects, detector.suspects(now)
@@ -431,12 +432,18 @@ class Reconciler:
         return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
 
     def _fence_confirmation(self) -> ConfirmFence | None:
-        """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones."""
-        state, own = self._state(), self._group.raft.node_id
+        """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones.
+
+        The promises of former voters end at most one timeout after the voter epoch has begun (docs/internals/failover.md).
+        """
+        state, own, now = self._state(), self._group.raft.node_id, self._clock.seconds()
+        if state.voter_epoch != self._voter_epoch:
+            self._voter_epoch, self._voter_epoch_since = state.voter_epoch, now
         for node_id in sorted(self.suspects & state.members.keys()) if own in state.voters else ():
             member = state.members[node_id]
-            if member.unfenced_since and own not in member.fenced_by:
-                return ConfirmFence(node_id, own, member.unfenced_since)
+            timeout = member.failover_ms / 1000 or self._interval + 2 * SUSPICION_PAUSE_SECONDS
+            if member.unfenced_since and own not in member.fenced_by and now >= self._voter_epoch_since + timeout:
+                return ConfirmFence(node_id, own, member.unfenced_since, state.voter_epoch)
         return None
 
     def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:

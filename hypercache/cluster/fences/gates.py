@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hypercache.cluster.fences._script_gate import ScriptGate
 from hypercache.serving import Event, Request, StoreKind, Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Protocol
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.cluster.clients.barrier import ClusterBarrier
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.sync.groups import SyncGroups
-    from hypercache.resp import ServerContext, Session
-    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp import ServerContext
     from hypercache.serving import Serving
 
     class Router(Protocol):
@@ -41,25 +43,18 @@ def gate_slots(serving: Serving, ring: RingView, groups: SyncGroups) -> None:
     serving.changed.subscribe(apply)
 
 
-def gate_commands(serving: Serving, ring: RingView, router: Router, server: ServerContext) -> None:
-    """Refuse commands with an error reply."""
-    admission, auto = server.admission, server.auto_sharding
-
-    def script_refusal(session: Session, store: StoreLike) -> str:
-        kind = ring.kind_of(store.name)
-        if ring.needs_majority and auto is not None and auto.delays_scripts(session, store):
-            # With a majority, this script would have unsharded the store.
-            kind = StoreKind.SCRIPTED
-        return serving.decide(kind, Request.SCRIPT_WRITE).error if kind is StoreKind.SCRIPTED else ""
+def gate_commands(
+    serving: Serving, ring: RingView, router: Router, server: ServerContext, clock: IReactorTime | None = None
+) -> ScriptGate:
+    """Refuse commands with an error reply. With a ``clock``, scripts can be held too."""
 
     def apply(_: Event) -> None:
         # Only reasons that concern the whole node refuse the commands of a quorum store.
         router.halted = serving.decide(StoreKind.QUORUM, Request.READ).error
-        admission.write_refusal = serving.decide(StoreKind.QUORUM, Request.WRITE).error
-        refuses_scripts = serving.decide(StoreKind.SCRIPTED, Request.SCRIPT_WRITE).verdict is Verdict.REFUSE
-        admission.check_script_writes(script_refusal if refuses_scripts else None)
+        server.admission.write_refusal = serving.decide(StoreKind.QUORUM, Request.WRITE).error
 
     serving.changed.subscribe(apply)
+    return ScriptGate(serving, ring, server, clock)
 
 
 def gate_confirmations(serving: Serving, barrier: ClusterBarrier, check_stall: Callable[[], None]) -> None:

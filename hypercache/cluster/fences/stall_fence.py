@@ -53,7 +53,8 @@ class StallFence:
     """Reports stalls of this node to ``serving``, confirms its view, and reports whether it was replaced.
 
     A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. ``grace_period`` returns by how many seconds busy
-    members extend that wait. A pause of more than ``seconds`` is a stall.
+    members extend that wait. A pause of more than ``seconds`` is a stall. That assumes the worst about the node's last messages.
+    So the limit is `STALL_SECONDS` if ``has_kept_sending`` shows that no member has had a reason to suspect it since a time.
     """
 
     def __init__(
@@ -66,7 +67,9 @@ class StallFence:
         clock: IReactorTime,
         grace_period: Callable[[], float] = float,
         seconds: float = STALL_SECONDS,
+        has_kept_sending: Callable[[float], bool] = lambda since: False,
     ) -> None:
+        self._has_kept_sending = has_kept_sending
         self.seconds = seconds
         self.serving = serving
         self.stalls = 0  # stalls after which the view had to be confirmed
@@ -89,7 +92,11 @@ class StallFence:
     def stalled_at(self) -> float:
         """The clock time at which the last stall ended; the current time if `check` has yet to detect it."""
         now: float = self._clock.seconds()
-        return now if now - self._ticked_at > self.seconds else self.serving.last(Event.STALLED)
+        return now if self._has_stalled(now) else self.serving.last(Event.STALLED)
+
+    def _has_stalled(self, now: float) -> bool:
+        gap = now - self._ticked_at
+        return gap > self.seconds and (gap > STALL_SECONDS or not self._has_kept_sending(self._ticked_at))
 
     def tick(self) -> None:
         """Note that timers run, and so heartbeats are sent. Call it from a timer, more often than every `seconds`."""
@@ -103,7 +110,7 @@ class StallFence:
         """Detect a stall: one long pause, or many commands with no `tick` between them. Call it before commands run."""
         now = self._clock.seconds()
         gap = now - self._ticked_at
-        if gap > self.seconds and self._ring.committed.other_nodes():
+        if gap > self.seconds and self._has_stalled(now) and self._ring.committed.other_nodes():
             self._ticked_at = now
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)

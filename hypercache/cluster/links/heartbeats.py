@@ -12,12 +12,13 @@ from hypercache.errors import RequestError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.wire import Status
+from hypercache.wire import Extension, More, Status
 from hypercache.wire.messages import Heartbeat
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
@@ -43,7 +44,8 @@ class Heartbeats:
     A link is aborted after ``silence`` seconds without traffic, unless this node itself was blocked that long, in which case data
     may be waiting to be read. ``load`` returns the CPU use in units of 0.01 %.
 
-    An idle node skips most heartbeats to a member that recently sent anything other than a heartbeat response.
+    An idle node skips most heartbeats to a member that recently sent anything other than a heartbeat response. Its request for
+    a promise replaces the next heartbeat on that link.
     """
 
     def __init__(
@@ -66,6 +68,7 @@ class Heartbeats:
         self._silent: dict[PeerLink, int] = {}
         # Per link, when the last heartbeat response arrived.
         self._responded_at: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
+        self._requested: set[PeerLink] = set()  # the links with a request for a promise since the last interval began
         self._idle_detector = idle_detector_of(clock)
         self._beats = self._last_load = 0
         self._beat = PeriodicTask(self._send, clock)
@@ -78,7 +81,7 @@ class Heartbeats:
         """Stop sending heartbeats."""
         self._beat.stop()
 
-    def request_promise(self, node_id: int, granted: Callable[[], None]) -> None:
+    def request_promise(self, node_id: int, voter_epoch: int, granted: Callable[[], None]) -> None:
         """Send a member a heartbeat now. ``granted`` is called if that has postponed this node's failover."""
 
         def on_response(response: HeartbeatResponse) -> None:
@@ -87,7 +90,8 @@ class Heartbeats:
 
         link = self._membership.link_to(node_id)
         if link is not None:
-            link.request(self._message()).addCallbacks(on_response, _unanswered)
+            self._requested.add(link)
+            self._request(link, self._message(), Extension(more=More(view=voter_epoch))).addCallbacks(on_response, _unanswered)
 
     def _message(self) -> Heartbeat:
         return Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
@@ -100,6 +104,7 @@ class Heartbeats:
         message = self._message()
         now = self._clock.seconds()
         known, self._silent = self._silent, {}
+        requested, self._requested = self._requested if self._idle_detector.is_on else set(), set()
         for link in self._membership.links():
             # Any traffic proves that the peer is alive.
             silence = link.silence(now)
@@ -107,14 +112,20 @@ class Heartbeats:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
                 link.cut(f"nothing was received for {self._silence:g} seconds")
-            elif send_to_all or silence >= self._interval or link.last_received == self._responded_at.get(link):
-                if link.unanswered_since is None:
-                    link.unanswered_since = now
-                link.request(message).addCallbacks(self._on_response, _unanswered, callbackArgs=(link,))
+            elif link not in requested and (
+                send_to_all or silence >= self._interval or link.last_received == self._responded_at.get(link)
+            ):
+                self._request(link, message).addErrback(_unanswered)
 
-    def _on_response(self, _: object, link: PeerLink) -> None:
+    def _request(self, link: PeerLink, message: Heartbeat, extension: Extension | None = None) -> Deferred[HeartbeatResponse]:
+        if link.unanswered_since is None:
+            link.unanswered_since = self._clock.seconds()
+        return link.request(message, extension=extension).addCallback(self._on_response, link)
+
+    def _on_response(self, response: HeartbeatResponse, link: PeerLink) -> HeartbeatResponse:
         self._responded_at[link] = link.last_received
         link.unanswered_since = None
+        return response
 
 
 def _unanswered(failure: Failure) -> None:

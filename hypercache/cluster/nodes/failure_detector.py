@@ -4,7 +4,8 @@ Heartbeat intervals are modelled as a normal distribution with the mean and stan
 the probability that a live node stays silent this long: at phi = 8, one suspicion in 10^8 is false if the model holds. Callers pass
 in the time.
 
-A member that has recorded its `cluster.failover_after` is suspected after exactly that silence, once it has been heard.
+A member that has recorded its `cluster.failover_after` is suspected after exactly that silence, once a message from it has
+been received.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ def phi_of(silence: float, mean: float, deviation: float) -> float:
 class _Arrivals:
     """One node's last arrival time and a sliding window of intervals between arrivals."""
 
-    __slots__ = ("estimates", "intervals", "is_heard", "last", "sampled", "squares", "total")
+    __slots__ = ("estimates", "has_arrived", "intervals", "last", "sampled", "squares", "total")
 
     def __init__(self, now: float, intervals: Iterable[float], window: int) -> None:
         self.last = self.sampled = now
-        self.is_heard = False
+        self.has_arrived = False
         self.intervals: deque[float] = deque(intervals, window)
         self.estimates = len(self.intervals)  # how many of the oldest intervals are initial estimates instead of samples
         self.total = sum(self.intervals)
@@ -105,7 +106,7 @@ class FailureDetector:
             if self.phi(node, now) < self._threshold:
                 arrivals.add(max(interval, self._interval))
             arrivals.sampled = now
-        arrivals.last, arrivals.is_heard = now, True
+        arrivals.last, arrivals.has_arrived = now, True
 
     def discount_stall(self, seconds: float) -> None:
         """Discount a period during which this node itself was stalled."""
@@ -131,7 +132,7 @@ class FailureDetector:
     def _model(self, node: int) -> tuple[float, float]:
         """Return the mean and the standard deviation of a node's silences."""
         arrivals, timeout = self._nodes[node], self.timeouts.get(node, 0.0)
-        if timeout and arrivals.is_heard:
+        if timeout and arrivals.has_arrived:
             return timeout / 2, timeout / 2 / self._deviations
         count = len(arrivals.intervals)
         mean = arrivals.total / count

@@ -22,7 +22,14 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.core.checksum import crc32
-from hypercache.limits import ANSWERS_DELAY_SECONDS, BATCH_MAX_BYTES, BATCH_MAX_COUNT, HEADER_BYTES, PEER_OUTPUT_PAUSE_BYTES
+from hypercache.limits import (
+    ANSWERS_DELAY_SECONDS,
+    BATCH_MAX_BYTES,
+    BATCH_MAX_COUNT,
+    HEADER_BYTES,
+    PEER_OUTPUT_PAUSE_BYTES,
+    STALL_SECONDS,
+)
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS, PEER_OUTPUT_MAX_BYTES, STREAM_TURN_BYTES
 from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC, MAGIC_NUMBER
 
@@ -124,6 +131,8 @@ class WriteQueue:
         "_reported_full",
         "_scheduled",
         "_seal",
+        "_sent_at",
+        "_silent_at",
         "_transport",
         "_urgent",
         "_urgent_bytes",
@@ -153,6 +162,8 @@ class WriteQueue:
         self.patient = 0
         self.writable = True
         self.moved = 0.0
+        # The reactor times of the last write, and of the last one that followed none for `STALL_SECONDS`.
+        self._sent_at = self._silent_at = 0.0
         self.waiting_bytes = 0
         self.encode: Callable[[list[Any]], bytes] = encode_frames
         self.streams: Streams | None = None
@@ -287,7 +298,16 @@ class WriteQueue:
         self.settle()
         self._seal = seal
 
+    def was_silent(self, since: float) -> bool:
+        """Return whether the last write was more than `STALL_SECONDS` old at some time since a reactor time."""
+        now: float = self._clock.seconds()
+        return self._silent_at >= since or now - self._sent_at > STALL_SECONDS
+
     def _send(self, data: bytes) -> None:
+        now = self._clock.seconds()
+        if now - self._sent_at > STALL_SECONDS:
+            self._silent_at = now
+        self._sent_at = now
         self._transport.write(data if self._seal is None else self._seal(data))
 
     def close(self) -> None:

@@ -166,6 +166,9 @@ class Executor:
             return start
         if throttle is not None and (start := throttle.delay(self._session, entry, request)) is not None:
             return start
+        script_delay = self._session.server.admission.script_delay
+        if script_delay is not None and (start := script_delay(self._session, entry, request)) is not None:
+            return start
         auto, channels = self._session.server.auto_sharding, self._session.server.channels
         if channels.has_stale_counts and counts_subscribers(entry):
             return lambda resume: channels.remote.refresh_counts(partial(resume, None))

@@ -16,6 +16,9 @@ if TYPE_CHECKING:
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike, Throttle
     from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+    _Wait = Callable[[Callable[[str | None], None]], None]
 
 
 class CommandAdmission:
@@ -29,6 +32,8 @@ class CommandAdmission:
         self.refuses_writes = False  # whether `write_refusal` is set; saves each write the call of a property
         # Returns the error for the writes of a client's script to a store, or an empty string; None if no store refuses them.
         self.script_refusal: Callable[[Session, StoreLike], str] | None = None
+        # Returns the function that starts the wait of a command with such a script, or None if it may run; None if none waits.
+        self.script_delay: Callable[[Session, Command, list[bytes]], _Wait | None] | None = None
         self.read_only = ReadOnlyStores(server, clock)
         self.write_watch = WriteWatch(server, clock)
         self.busy_primaries = BusyPrimaries(server)

@@ -202,13 +202,13 @@ class ClusterPort:
         if self._replication is not None:
             self._replication.start()
 
-    def request_promise(self, node_id: int, granted: Callable[[], None]) -> None:
+    def request_promise(self, node_id: int, voter_epoch: int, granted: Callable[[], None]) -> None:
         """Send a member a heartbeat now (`Heartbeats.request_promise`)."""
         if self._heartbeats is not None:
-            self._heartbeats.request_promise(node_id, granted)
+            self._heartbeats.request_promise(node_id, voter_epoch, granted)
 
-    def _promise(self, node_id: int) -> bool:
-        return not isinstance(self._control, ControlPlane) or self._control.promise(node_id)
+    def _promise(self, node_id: int, voter_epoch: int | None) -> bool:
+        return not isinstance(self._control, ControlPlane) or self._control.promise(node_id, voter_epoch)
 
     def _make_dialer(self) -> Dialer:
         cluster = self._settings.cluster

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
+from hypercache.cluster.fences._script_gate import ScriptGate
 from hypercache.cluster.fences.gates import gate_commands, gate_confirmations
 from hypercache.cluster.fences.majority_fence import MajorityFence
 from hypercache.cluster.fences.monitor import ServingMonitor
@@ -16,6 +17,7 @@ from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.net.endpoints import endpoint_string
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.tracking import TrackingSink
@@ -58,6 +60,7 @@ class RoutingWiring:
     _server: ServerContext
     _monitored: MonitoredCluster
     _acks: ReplicaAcks
+    _scripts: ScriptGate
 
     def __init__(
         self,
@@ -86,10 +89,23 @@ class RoutingWiring:
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
         busy = cluster_port.busy
         majority = MajorityFence(
-            control, ring, sharding.serving, clock=reactor, silence=self._silence, request_promise=cluster_port.request_promise
+            control,
+            ring,
+            sharding.serving,
+            clock=reactor,
+            silence=self._silence,
+            request_promise=cluster_port.request_promise,
+            grace_period=self._grace_period,
         )
         self.fence = StallFence(
-            control, ring, sharding.serving, majority, clock=reactor, grace_period=busy.grace_period, seconds=cluster.stall_seconds
+            control,
+            ring,
+            sharding.serving,
+            majority,
+            clock=reactor,
+            grace_period=busy.grace_period,
+            seconds=cluster.stall_seconds,
+            has_kept_sending=self._has_kept_sending,
         )
         self._monitor = ServingMonitor(control, ring, self.fence, sharding.clock_skew, clock=reactor, is_founder=sharding.alone)
         self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, own_addresses)
@@ -113,7 +129,7 @@ class RoutingWiring:
             may_be_outdated=self._monitor.may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
             consistency_inputs=(replication.inbound, replication.copies),
-            grace_period=lambda: busy.grace_period(self.fence.stalled_at),
+            grace_period=self._grace_period,
             may_run_again=replication.lost_writes.may_run_again,
         )
         self.reply_fence = ReplyFence(
@@ -162,7 +178,7 @@ class RoutingWiring:
         server.choose_engine()
         self._follow_ownership()
         self._connect_peers()
-        gate_commands(self._sharding.serving, self._sharding.ring, self.router, server)
+        self._scripts = gate_commands(self._sharding.serving, self._sharding.ring, self.router, server, self._reactor)
         gate_confirmations(self._sharding.serving, self._barrier, self.fence.check)
         self._monitor.check_identity()
 
@@ -172,9 +188,17 @@ class RoutingWiring:
         self.reply_fence.stop()
         self._sharding.partition_fence.stop()
 
+    def _has_kept_sending(self, since: float) -> bool:
+        """Return whether no link has been silent since a time. Only on an idle node is each write sure to have been sent."""
+        links = self._cluster_port.links()
+        return idle_detector_of(self._reactor).is_on and bool(links) and not any(each.outgoing.was_silent(since) for each in links)
+
+    def _grace_period(self) -> float:
+        return self._cluster_port.busy.grace_period(self.fence.stalled_at)
+
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps
-        if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
+        if self._scripts.has_waiting_scripts or any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
             return True
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
 

@@ -1,0 +1,106 @@
+"""The primary of an unsharded store pauses while the other voters are busy, and returns no errors."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from hypercache.limits import BUSY_RECENT_SECONDS, BUSY_TIMEOUT_SECONDS
+from hypercache.serving import Event
+from tests.harness.simulated import SimulatedCluster
+
+pytestmark = [pytest.mark.medium, pytest.mark.few_slots]
+INCR = "return redis.call('INCR', KEYS[1])"
+LIBRARY = "#!lua name=counters\nredis.register_function('incr', function(k) return redis.call('INCR', k[1]) end)"
+# The commands of each client, and its last reply.
+REQUESTS = [
+    ([("EVAL", INCR, 1, "eval")], 1),
+    ([("FCALL", "incr", 1, "fcall")], 1),
+    ([("MULTI",), ("EVAL", INCR, 1, "multi"), ("EXEC",)], [1]),
+    ([("MULTI",), ("INCR", "plain multi"), ("EXEC",)], [1]),
+    ([("EVAL", INCR, 1, "ordered"), ("GET", "ordered")], b"1"),
+    ([("INCR", "plain")], 1),
+    ([("BLPOP", "queue", 0)], [b"queue", b"job"]),
+    ([("EVAL", "return redis.call('RPUSH', KEYS[1], 'job')", 1, "queue")], 1),
+]
+
+
+def started(sharding, size=3):
+    cluster = SimulatedCluster(size, f"cluster.sharding={sharding}", "cluster.forward_timeout=2")
+    assert cluster.ask(1, "FUNCTION", "LOAD", LIBRARY) == b"counters"
+    assert cluster.ask(1, "EVAL", INCR, 1, "earlier") == 1
+    cluster.run(0.5)
+    assert "default" in cluster.state.layout.unsharded
+    # A busy leader is replaced in the simulated log.
+    cluster.world.log.leader = cluster.primary()
+    cluster.run(0.5)
+    return cluster
+
+
+def run_while_busy(cluster, busy, seconds):
+    """Let time pass in which some nodes only report to be busy. The caller resumes them."""
+    cluster.pause(*busy)
+    for _ in range(round(seconds / 0.25)):
+        cluster.run(0.25)
+        for number, machine in cluster.world.machines.items():
+            for each in () if number in busy else busy:
+                machine.node.report_busy(each)
+
+
+def others_of(cluster):
+    return [each for each in cluster.running() if each != cluster.primary()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("sharding", "entry"), [*product(["auto", "off"], ["primary", "proxy"]), ("off", "node")])
+def test_commands_wait_for_busy_voters(sharding, entry):
+    cluster = started(sharding, 5 if entry == "node" else 3)
+    primary, busy = cluster.primary(), others_of(cluster)
+    number = primary if entry == "primary" else cluster.add_proxy() if entry == "proxy" else busy.pop()
+    blocked = cluster.send(number, "BLPOP", "later", 0)
+    run_while_busy(cluster, busy, 1.5)
+    replies = [cluster.client(number).send_all(*commands) for commands, _ in REQUESTS]
+    for _ in range(14):
+        run_while_busy(cluster, busy, 0.25)
+        assert cluster.is_ready(primary)
+        assert cluster.is_ready(number)
+    assert replies[0] == []
+    cluster.resume(*busy)
+    cluster.wait(lambda: all(len(found) == len(commands) for found, (commands, _) in zip(replies, REQUESTS, strict=True)))
+    assert [each[-1] for each in replies] == [reply for _, reply in REQUESTS]
+    assert cluster.ask(number, "RPUSH", "later", "job") == 1
+    assert cluster.wait_reply(blocked) == [b"later", b"job"]
+
+
+def test_only_scripts_that_may_write_wait_in_a_store_that_is_unsharded_for_them():
+    cluster = started("auto")
+    primary = cluster.primary()
+    run_while_busy(cluster, others_of(cluster), 1.5)
+    replies = cluster.client(primary).send_all(("INCR", "n"), ("EVAL_RO", "return 2", 0), ("MULTI",), ("INCR", "n"), ("EXEC",))
+    cluster.run(0.01)
+    assert replies == [1, 2, b"OK", b"QUEUED", [2]]
+
+
+def test_the_wait_for_busy_voters_is_limited():
+    cluster = started("auto")
+    primary, busy = cluster.primary(), others_of(cluster)
+    run_while_busy(cluster, busy, 1.5)
+    replies = cluster.send(primary, "EVAL", INCR, 1, "n")
+    run_while_busy(cluster, busy, BUSY_TIMEOUT_SECONDS + BUSY_RECENT_SECONDS)
+    assert str(replies[0]).startswith("READONLY this node does not reach a majority")
+
+
+def test_a_script_that_has_waited_for_the_view_waits_for_the_promises_too():
+    cluster = started("auto")
+    primary = cluster.primary()
+    busy, serving = others_of(cluster), cluster.node(primary).sharding.serving
+    run_while_busy(cluster, busy, 1.5)
+    serving.record(Event.VIEW_DOUBTED, cluster.world.clock.seconds())
+    replies = cluster.send(primary, "EVAL", INCR, 1, "n")
+    run_while_busy(cluster, busy, 0.25)
+    serving.record(Event.VIEW_CONFIRMED, cluster.world.clock.seconds())
+    run_while_busy(cluster, busy, 0.5)
+    assert replies == []
+    cluster.resume(*busy)
+    assert cluster.wait_reply(replies) == 1
