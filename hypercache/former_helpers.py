@@ -26,6 +26,9 @@ from hypercache.roles.wiring.client_port import hold_script_changes, script_envi
 from hypercache.roles.wiring.consensus import RaftWiring, control_plane_on_disk
 from hypercache.routing.forwarding import CommandTask
 from hypercache.slots import slot_of
+from hypercache.values.expiring_hashes import FieldDeadlines
+from hypercache.values.hashes import HASH, Hash
+from hypercache.values.registry import stand_in
 from hypercache.wire.messages import CommandReply
 from hypercache.wire.tracing import span_id, trace_id
 
@@ -198,3 +201,32 @@ class ForwardedBatch:
         for index, reply in zip(self.indexes, split_replies(response.replies, count), strict=True):
             self._pending.put(index, reply)
         return True
+
+
+HASH_LINGER_SECONDS: Final = 10.0
+
+
+class LingeringHash(Hash):
+    """A hash that the compiled table does not copy into its own class."""
+
+    __slots__ = ()
+
+    def copied(self) -> Hash:
+        """Return a copy."""
+        return Hash(self.items())
+
+    def encoded(self) -> bytes:
+        """Serialize the fields."""
+        return HASH.encode(self)
+
+
+stand_in(LingeringHash, HASH)
+
+
+def linger(store: object, key: bytes, value: Any) -> None:
+    """Do nothing: a large hash is not copied when it loses its last deadline."""
+
+
+def expiring(value: Hash) -> Hash:
+    """Return the value itself, or a `Hash` with its fields if it is a compiled hash without field TTLs."""
+    return value if isinstance(value, (Hash, FieldDeadlines)) or hasattr(value, "deadlines") else Hash(value.items())

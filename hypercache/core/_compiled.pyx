@@ -11,7 +11,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStri
 from cpython.dict cimport PyDict_SetItem
 from cpython.list cimport PyList_GET_ITEM
 from cpython.mem cimport PyMem_Free
-from cpython.object cimport Py_TYPE, PyObject
+from cpython.object cimport Py_TYPE, PyObject, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.set cimport PySet_GET_SIZE
 from libc.math cimport INFINITY, asin, cos, fabs, signbit, sin, sqrt
@@ -21,19 +21,21 @@ from libc.string cimport memchr, memcmp, memcpy, memmove, memset, strlen
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from os import getenv, urandom
 from random import Random
 from sys import intern
 from weakref import ref as weak_reference
 
+from msgspec.msgpack import encode as to_msgpack
+
 from hypercache.core.handlers import CommandFastPath, ImmediateFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
 from hypercache.limits import CHANGED_KEY_BYTES, DELTA_VALUE_MIN_BYTES, WORK_AT_ONCE_BYTES
 from hypercache.limits import KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
 from hypercache.values.rdb import VALKEY_VERSION as _DUMP_VALKEY_VERSION, VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
-from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash, expire_at, use_deadline_order
+from hypercache.values.expiring_hashes import EXPIRING_HASH, ExpiringHash, use_deadline_order
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
 from hypercache.values.sets import Set
@@ -103,6 +105,7 @@ include "commands/large/hashes.pxi"
 include "commands/large/sets.pxi"
 include "commands/large/sorted_sets.pxi"
 include "commands/large/lists.pxi"
+include "commands/large/expiring_hashes.pxi"
 include "encodings/deadline_order.pxi"
 include "encodings/hash_fields.pxi"
 include "commands/field_expiry.pxi"

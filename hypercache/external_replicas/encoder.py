@@ -20,7 +20,7 @@ from hypercache.values import measured, rdb, type_name_of, type_of
 from hypercache.values._pieces import untagged_pieces
 from hypercache.values._rdb_pieces import TYPES
 from hypercache.values._versions import LargeValue
-from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.expiring_hashes import ExpiringHash, has_field_ttls
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
 from hypercache.values.sets import Set
@@ -204,7 +204,7 @@ class RedisEncoder:
             return b""
         if store.name not in self._forgotten and key not in self._versions[store.name]:
             self._remember(store, key, value, deadline, stamp)
-        if isinstance(value, ExpiringHash):
+        if has_field_ttls(value):
             rest = self._set_field_ttls(key, value, value.deadlines)
         if rest:
             self._after_snapshot[store.name] += map(encoded_command, rest)
@@ -263,7 +263,7 @@ class RedisEncoder:
         head, rest = _split_stream(key, value)
         if (pieces := self._pieces(head)) is None:
             return []
-        if isinstance(value, ExpiringHash):
+        if has_field_ttls(value):
             rest = self._set_field_ttls(key, value, value.deadlines)
         return [(b"RESTORE", key, b"%d" % deadline, rdb.with_footer(pieces, crc64), b"REPLACE", b"ABSTTL"), *rest]
 
@@ -281,11 +281,11 @@ class RedisEncoder:
         present = [each for pair in values.items() if pair[1] is not None for each in pair]
         missing = [field for field, text in values.items() if text is None]
         commands: list[Sequence[bytes]] = [(name, key, *rest) for name, rest in ((b"HSET", present), (b"HDEL", missing)) if rest]
-        return commands + self._set_field_ttls(key, value, fields) if isinstance(value, ExpiringHash) else commands
+        return commands + self._set_field_ttls(key, value, fields) if has_field_ttls(value) else commands
 
     def _pieces(self, value: Any) -> list[bytes] | None:
         """Return the RDB encoding of a value without its field TTLs; None if it is left out."""
-        if isinstance(value, ExpiringHash):
+        if has_field_ttls(value):
             return encode_value(Hash(value.items()))
         if type_of(value).values in _REDIS_TYPES:
             return encode_value(value)

@@ -95,6 +95,7 @@ RENAMED: Final = {
         "ASIDE_SLICE_SECONDS": "SCRIPT_SLICE_SECONDS",
         "ASKED_OF_ALL_SECONDS": "SCATTER_GATHER_TIMEOUT_SECONDS",
         "DUTY_REPORTS_SECONDS": "PERIODIC_TASK_REPORT_SECONDS",
+        "HASH_LINGER_SECONDS": "former_helpers:HASH_LINGER_SECONDS",
         "LEVEL_DIFFERING_MAX_COUNT": "ANTI_ENTROPY_DIFFERING_MAX_COUNT",
         "LEVEL_DIGESTS_COUNT": "ANTI_ENTROPY_DIGESTS_COUNT",
         "LEVEL_DIGESTS_RECORDS_COUNT": "ANTI_ENTROPY_DIGESTS_RECORDS_COUNT",
@@ -378,6 +379,7 @@ RENAMED: Final = {
     "storage_tier.write_behind.rejected": {"SetAside": "RejectedChanges"},
     "storage_tier.write_behind.sender": {"Courier": "Sender"},
     "storage_tier.write_behind.service": {"NOT_KEPT": "NOT_DURABLE"},
+    "store.field_expiry": {"linger": "former_helpers:linger"},
     "store.maintenance": {"TICK_MS": "store.table:TICK_MS"},
     "store.operation_log": {"Amendments": "OperationLog"},
     "store.replica": {
@@ -411,6 +413,7 @@ RENAMED: Final = {
     },
     "transfer.rdb_file": {"Strings": "KeyCommands"},
     "values": {"dwindles": "values.lazy_free:free_step"},
+    "values.expiring_hashes": {"LingeringHash": "former_helpers:LingeringHash", "expiring": "former_helpers:expiring"},
     "values.lazy_free": {"dwindles": "free_step"},
     "values.members": {"DRAWN_MAX_COUNT": "RANDOM_SAMPLE_MAX_COUNT"},
     "values.rdb": {"is_sound": "is_valid_dump"},

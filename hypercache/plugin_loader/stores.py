@@ -17,6 +17,7 @@ from hypercache.resp.execution.read_only import require_writable
 from hypercache.store import Store
 from hypercache.values import Opaque, type_of
 from hypercache.values.blobs import Blob
+from hypercache.values.expiring_hashes import EXPIRING_HASH, has_field_ttls
 from hypercache.values.registry import is_built_in, stored_form
 from hypercache.values.tags import Tagged
 
@@ -124,7 +125,10 @@ class RestrictedStore:
         # The fields of an overlay do not expire.
         is_lent = is_built_in(value) and kind.measure(value) >= DELTA_VALUE_MIN_BYTES and not self._has_expired_parts(value)
         overlay = lent_overlay(value) if is_lent else None
-        return kind.copy(value) if overlay is None else overlay
+        if overlay is not None:
+            return overlay
+        # A hash with field TTLs is lent as the Python class, whichever class the table has.
+        return (EXPIRING_HASH if has_field_ttls(value) else kind).copy(value)
 
     def _has_expired_parts(self, value: Any) -> bool:
         parts = type_of(value).parts

@@ -123,6 +123,7 @@ class RaftStores:
         # The generator serves only for sampling, which is local to this node.
         rng = random.Random(definition.created_index)
         store = Store(definition.name, origin=0, rng=rng, policy=policy, maxmemory=definition.maxmemory, ttl_ms=definition.ttl_ms)
+        store.table.keeps_field_order = True
         store.advance(self.now_ms)
         store.events = self._events
         store.instance = secrets.token_hex(8).encode()

@@ -4,8 +4,6 @@ from typing import Final
 
 from hypercache.limits import KIB, MIB, TOMBSTONE_SETTLE_SECONDS
 
-# How long a large hash without field deadlines stays in the form that supports them.
-HASH_LINGER_SECONDS: Final = 10.0
 # From this size on, a replica applies a delta to a string in place. The table copies smaller ones on access anyway.
 PATCHED_STRING_MIN_BYTES: Final = 256 * KIB
 # The operation logs of all stores. Beyond it, maintenance trims the largest.

@@ -11,12 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.slots import slot_of
-from hypercache.store._limits import HASH_LINGER_SECONDS
 from hypercache.store.table import NEVER, new_table
 from hypercache.values import Opaque, measured, type_of
-from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash
-from hypercache.values.hashes import Hash
-from hypercache.values.registry import COMPACT_MAX_COUNT
+from hypercache.values.expiring_hashes import ExpiringHash, has_field_ttls
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,9 +28,6 @@ STEP_COUNT: Final = 16
 _STEP_FIELDS_COUNT: Final = 1024
 """Expired fields that a command or a step removes from one hash. A step ends when it has removed as many."""
 
-_CONVERTED_MAX_COUNT: Final = 16_384
-"""A `LingeringHash` with more fields keeps its class, because the compiled table would copy them in one step."""
-
 _STALE_CHECKS_COUNT: Final = 2
 """Expiry index entries checked for each new entry. This keeps at most half of the entries stale."""
 
@@ -43,7 +37,7 @@ def current(store: Store, key: bytes, value: Any, *, modifies: bool = False, nam
 
     In import mode the result is a read-only view, unless the caller ``modifies`` the value.
 
-    A caller that does not visit the whole hash passes ``named``, and leaves a large number of expired fields to `expire_fields`.
+    A caller that does not visit the expired fields passes ``named``, and leaves a large number of them to `expire_fields`.
     A reader then gets a view. A writer gets the hash itself, and must use only the fields in ``named``.
     """
     parts = type_of(value).parts
@@ -83,9 +77,6 @@ def _check_fields(store: Store, due: Table, key: bytes) -> None:
     parts = None if value is None else type_of(value).parts
     if parts is None:
         due.delete(key)
-        if type(value) is LingeringHash and len(value) <= _CONVERTED_MAX_COUNT:
-            value.__class__ = Hash  # type: ignore[assignment]
-            store.table.put(key, value, store.table.deadline(key) or 0, store.table.stamp_of(key), True)
     elif parts.soonest(value) > store.now_ms:
         due.put(key, b"", parts.soonest(value), 0)
     elif _expires_in_steps(store, value):
@@ -97,7 +88,7 @@ def _check_fields(store: Store, due: Table, key: bytes) -> None:
 def next_expiry(store: Store, key: bytes) -> int:
     """Return when the first field of a key expires, in Unix milliseconds. In a read-only store, hidden fields do not count."""
     soonest = (store._due is not None and store._due.deadline(key)) or NEVER
-    if store.write_refusal and soonest <= store.now_ms and type(value := store.table.get(key)) is ExpiringHash:
+    if store.write_refusal and soonest <= store.now_ms and has_field_ttls(value := store.table.get(key)):
         return value.soonest_after(store.now_ms) or NEVER
     return soonest
 
@@ -119,11 +110,11 @@ def watch_fields(store: Store, key: bytes, value: Any) -> None:
     if type(value) is Opaque and value.kind is not None and value.kind.parts is not None and not store.table.logged:
         value = value.opened()
         parts = type_of(value).parts
-    if parts is None and type(value) is not LingeringHash:
+    if parts is None:
         store.unwatch_fields(key)
         return
     try:
-        soonest = value.until if parts is None else parts.soonest(value)
+        soonest = parts.soonest(value)
     except CommandError:
         # A plug-in's error must not fail replication or recovery. The next command that reads the value gets it.
         return
@@ -141,29 +132,21 @@ def watch_deadline(store: Store, key: bytes, soonest: int) -> None:
                 due.delete(other)
 
 
-def linger(store: Store, key: bytes, value: Any) -> None:
-    """Keep a large hash in its class for a while if it has just lost its last deadline. Call this before storing it.
-
-    A Raft store cannot: the class determines the order of the fields, and with it the digests that its members compare.
-    """
-    has_lost_deadlines = type(value) is Hash and store._due is not None and store._due.deadline(key) is not None
-    if has_lost_deadlines and len(value) > COMPACT_MAX_COUNT and not store.table.logged:
-        value.__class__, value.until = LingeringHash, store.now_ms + int(HASH_LINGER_SECONDS * 1000)
-
-
 def _expires_in_steps(store: Store, value: Any) -> bool:
     """Return whether a hash has too many expired fields for one step, and some live ones.
 
     Never in a Raft store: all its members must get the same result, also if their releases differ.
     """
-    is_possible = type(value) is ExpiringHash and len(value) > _STEP_FIELDS_COUNT and not store.table.logged
+    is_possible = has_field_ttls(value) and len(value) > _STEP_FIELDS_COUNT and not store.table.logged
     return is_possible and _STEP_FIELDS_COUNT < value.count_due(store.now_ms) < len(value)
 
 
 def _expire_parts(store: Store, key: bytes, value: Any, parts: Parts) -> Any:
     """Remove all expired parts. Return the rest, or None."""
-    if type(value) is ExpiringHash and value.count_due(store.now_ms) == len(value):
-        # The table frees a large hash in steps.
+    if has_field_ttls(value) and value.count_due(store.now_ms) == len(value):
+        if len(value) > _STEP_FIELDS_COUNT:
+            # The callers still have references, so deleting the key would not free the hash in steps.
+            store.table.free_later(value)
         store.expired_fields += len(value)
         return _commit(store, key, None, parts, ())
     value = copy_on_write(store, key, value)
@@ -203,7 +186,6 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
     is_revision = store._expires_alone and store._histories is None and dirty is not None
     stamp = follows + 1 if is_revision else table.next_stamp()
     if value:
-        linger(store, key, value)
         value = store._stored_form(key, value)
         table.put(key, value, table.deadline(key) or 0, stamp, True)
         watch_fields(store, key, value)

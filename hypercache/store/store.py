@@ -782,8 +782,6 @@ class Store:
         """
         table = self.table
         deadline = (table.deadline(key) if table.soonest > table.now_ms else self.deadline(key)) or 0
-        if self._due is not None:
-            field_expiry.linger(self, key, value)
         # A raft store has no journal, and needs its deltas only for an outbound feed.
         logs_deltas = (table.dirty is not None or table.feed_keys is not None) and self._conflict_resolver is None
         if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < DELTA_VALUE_MIN_BYTES:
@@ -909,6 +907,7 @@ class Store:
         store = _ScratchStore(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
         store.level = self.level if self._log is None else RAFT
         store.importing, store.shows_expired = self.importing, self.shows_expired
+        store.table.keeps_field_order = self.table.keeps_field_order
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 

@@ -13,9 +13,7 @@ from hypercache.limits import KIB, MIB
 from hypercache.values import blobs
 from hypercache.values._pieces import array_header
 from hypercache.values._versions import BATCH_MAX_COUNT, PIECE_BYTES
-from hypercache.values.expiring_hashes import EXPIRING_HASH, ExpiringHash, expire_at
-from hypercache.values.hashes import Hash
-from hypercache.values.members import cost_of
+from hypercache.values.expiring_hashes import EXPIRING_HASH, has_field_ttls
 from hypercache.values.registry import BUILT_IN_CODE_MAX
 from hypercache.values.streams import STREAM, Consumer, Id, Node, Pending, Stream
 from hypercache.values.strings import STRING
@@ -66,7 +64,7 @@ class DecodedAhead:
     def steps(self, core: Any) -> Iterator[None]:
         """Decode the value, with the module of the compiled core. An error only ends the steps; storing the value reports it."""
         offset = value_offset(self.data)
-        code, reader = self.data[offset], _Reader(self.data, offset + 1, core.skip_items)
+        code, reader = self.data[offset], _Reader(self.data, offset + 1, core)
         try:
             for value in _STEPS[code](reader) if code in _STEPS else core.decode_large_in_steps(self.data, offset):
                 self._value = value
@@ -86,8 +84,8 @@ class DecodedAhead:
 class _Reader:
     """Reads MessagePack items one after another."""
 
-    def __init__(self, data: bytes, position: int, skip: Callable[[bytes, int, int, int, int], tuple[int, int]]) -> None:
-        self.data, self.position, self._skip = data, position, skip
+    def __init__(self, data: bytes, position: int, core: Any) -> None:
+        self.data, self.position, self.core = data, position, core
 
     def array(self) -> int:
         """Enter an array, and return its length."""
@@ -104,7 +102,7 @@ class _Reader:
         """Read ``count`` groups of ``width`` items, as flat lists."""
         while count:
             start = self.position
-            self.position, found = self._skip(self.data, start, width, min(count, BATCH_MAX_COUNT), _OBJECTS_STEP_BYTES)
+            self.position, found = self.core.skip_items(self.data, start, width, min(count, BATCH_MAX_COUNT), _OBJECTS_STEP_BYTES)
             count -= found
             yield _decoder_of(list[kind]).decode(array_header(found * width) + self.data[start : self.position])
 
@@ -125,11 +123,11 @@ def _string(reader: _Reader) -> Iterator[bytes | None]:
     yield copy.getvalue()
 
 
-def _expiring_hash(reader: _Reader) -> Iterator[Hash]:
-    value, parts, count = Hash(), reader.array(), reader.array()
+def _expiring_hash(reader: _Reader) -> Iterator[Any]:
+    value, parts, count = reader.core.LargeHash(), reader.array(), reader.array()
     for batch in reader.batches(count // 2, bytes, 2):
-        value.update(zip(batch[::2], batch[1::2], strict=True))
-        value.size += cost_of(batch)
+        for field, text in zip(batch[::2], batch[1::2], strict=True):
+            value.put(field, text)
         yield value
     if (parts, count, reader.array()) != (2, 2 * len(value), len(value)):
         raise ValueError("the fields and the deadlines do not match")
@@ -137,13 +135,10 @@ def _expiring_hash(reader: _Reader) -> Iterator[Hash]:
     for batch in reader.batches(len(value), int):
         for deadline, field in zip(batch, fields, strict=False):
             if deadline > 0:
-                expire_at(value, field, deadline)
-        if isinstance(value, ExpiringHash):
-            # This sorts the first deadlines, and `expire_at` then keeps the order.
-            _ = value.soonest
+                value.expire_at(field, deadline)
         yield value
     reader.end()
-    if not isinstance(value, ExpiringHash):
+    if not has_field_ttls(value):
         raise MalformedMessageError("no field has a deadline")
 
 

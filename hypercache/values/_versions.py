@@ -59,7 +59,7 @@ class Version:
         self.kind: Final = type_of(value)
         self.size: Final = measured(value)
         self.count: Final = len(value) if hasattr(value, "__len__") else 0
-        self.soonest: Final = value.soonest if type(value) is ExpiringHash else 0  # the earliest deadline of a field
+        self.soonest: Final = value.soonest if self.kind.values is ExpiringHash else 0  # the earliest deadline of a field
         self._step = batch_count(self.count, self.size)
         self._position = 0  # the number of elements that were read
 
@@ -86,7 +86,7 @@ class Version:
 
 
 class IndexVersion(Version):
-    """A version of a compiled hash or set, whose elements are in an array."""
+    """A version of a compiled hash or set, whose elements are in an array. They have the form of those of a `FieldVersion`."""
 
     def __init__(self, value: Any) -> None:
         super().__init__(value)
@@ -98,10 +98,14 @@ class IndexVersion(Version):
             if self._position <= index < self.count:
                 saved = self._saved.setdefault(index // self._step, {})
                 if index not in saved:
-                    saved[index] = value.rows(index, index + 1)
+                    saved[index] = self._current_rows(value, index, index + 1)
+
+    def _current_rows(self, value: Any, begin: int, end: int) -> list[Any]:
+        rows: list[Any] = value.rows(begin, end, with_deadlines=True) if self.soonest else value.rows(begin, end)
+        return rows
 
     def _rows(self, value: Any, begin: int, end: int) -> list[Any]:
-        rows: list[Any] = value.rows(begin, end)
+        rows = self._current_rows(value, begin, end)
         # If the array has shrunk, the missing elements are appended in order.
         for index, row in sorted(self._saved.pop(begin // self._step, {}).items()):
             start = (index - begin) * len(row)

@@ -1,20 +1,21 @@
 """Hashes with per-field TTLs.
 
-They have their own type code, so that code that only knows plain hashes, such as the compiled core, rejects them.
+They have their own type code, so that code that only knows plain hashes, such as an earlier release, rejects them.
+The compiled table stores a large one in a class of its own, so test for the type with `has_field_ttls`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeGuard
 
 import msgspec
 from sortedcontainers import SortedList
 
 from hypercache.errors import MalformedMessageError
 from hypercache.values.hashes import HASH, Hash
-from hypercache.values.members import Members
-from hypercache.values.registry import Parts, ValueType, register, stand_in
+from hypercache.values.registry import Parts, ValueType, register, type_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, MutableMapping
@@ -121,32 +122,15 @@ class ExpiringHash(Hash):
         passed = self.count_due(now_ms)
         return self.order[passed][0] if passed < len(self.deadlines) else None
 
+    def live_fields(self, now_ms: int) -> Sequence[bytes]:
+        """Return the fields that have not expired."""
+        deadline = self.deadlines.get
+        return [field for field in self if not 0 < deadline(field, 0) <= now_ms]
+
 
 def use_deadline_order(kind: type) -> None:
     """Sort the deadlines of large hashes with a faster class than `SortedList`. The compiled core calls this on import."""
     ExpiringHash._order_class = kind
-
-
-class LingeringHash(Hash):
-    """A large hash that has recently lost its last deadline.
-
-    The compiled table would copy a `Hash` into its own class, and the next deadline would copy it back. This class is left alone.
-    """
-
-    __slots__ = ()
-
-    until: int  # when it becomes a `Hash`, in Unix milliseconds
-
-    def copied(self) -> Hash:
-        """Return a copy."""
-        return Hash(self.items())
-
-    def encoded(self) -> bytes:
-        """Serialize the fields."""
-        return HASH.encode(self)
-
-
-stand_in(LingeringHash, HASH)
 
 
 class FieldDeadlines:
@@ -155,15 +139,18 @@ class FieldDeadlines:
     deadlines: MutableMapping[bytes, int]
 
 
-def expiring(value: Hash) -> Hash:
-    """Return a hash that supports field TTLs: the value itself, or a copy if it is a compiled stand-in (`stand_in`)."""
-    return value if isinstance(value, (Hash, FieldDeadlines)) else Hash(value.items())
+def has_field_ttls(value: object) -> TypeGuard[ExpiringHash]:
+    """Return whether a stored value is an `ExpiringHash`, or of a compiled class with the same interface."""
+    return value is not None and type_of(value).values is ExpiringHash
 
 
-def expire_at(value: Hash, field: bytes, deadline: int) -> None:
+def expire_at(value: Any, field: bytes, deadline: int) -> None:
     """Set an existing field's deadline in Unix milliseconds. The hash becomes an `ExpiringHash` in place."""
     if isinstance(value, FieldDeadlines):
         value.deadlines[field] = deadline
+        return
+    if not isinstance(value, Hash):
+        value.expire_at(field, deadline)
         return
     if value.versions:
         value.before_change(field)
@@ -186,12 +173,13 @@ def persist(value: Hash, field: bytes) -> bool:
     """Clear a field's TTL. Return whether it had one."""
     if isinstance(value, FieldDeadlines):
         return bool(value.deadlines.pop(field, 0))
-    return isinstance(value, ExpiringHash) and value.persist(field)
+    return hasattr(value, "persist") and value.persist(field)
 
 
 def deadline_of(value: Mapping[bytes, bytes], field: bytes) -> int:
     """Return a field's deadline in Unix milliseconds; 0 for none."""
-    return value.deadlines.get(field, 0) if isinstance(value, (ExpiringHash, Remaining, FieldDeadlines)) else 0
+    deadlines: Mapping[bytes, int] = getattr(value, "deadlines", {})
+    return deadlines.get(field, 0)
 
 
 class Remaining(Mapping[bytes, bytes]):
@@ -209,33 +197,35 @@ class Remaining(Mapping[bytes, bytes]):
         return self._value[field]
 
     def __iter__(self) -> Iterator[bytes]:
-        deadline, now_ms = self.deadlines.get, self._now_ms
-        return (field for field in self._value if not 0 < deadline(field, 0) <= now_ms)
+        return iter(self._live)
 
     def __len__(self) -> int:
         return self._count
 
+    @cached_property
+    def _live(self) -> Sequence[bytes]:
+        return self._value.live_fields(self._now_ms)
+
     @property
-    def fields(self) -> Members:
+    def fields(self) -> _RemainingFields:
         """The fields, for random sampling and scans."""
         return _RemainingFields(self, self._value)
 
 
-class _RemainingFields(Members):
+class _RemainingFields(Sequence[bytes]):
     """The fields of a `Remaining`. A scan has the cursors of the whole hash, and visits only its page."""
-
-    __slots__ = ("_value", "_view")
 
     def __init__(self, view: Remaining, value: Hash) -> None:
         self._view, self._value = view, value
 
-    def __getattr__(self, name: str) -> Any:
-        """List the fields when a method of `Members` first needs them."""
-        super().__init__(self._view)
-        return object.__getattribute__(self, name)
-
     def __len__(self) -> int:
         return len(self._view)
+
+    def __contains__(self, field: object) -> bool:
+        return field in self._view
+
+    def __getitem__(self, index: Any) -> Any:
+        return self._view._live[index]
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         cursor, found = self._value.fields.scan(cursor, count)
@@ -270,6 +260,6 @@ EXPIRING_HASH: Final = register(
         measure=lambda value: value.size,
         encoding=lambda value, packing: "listpackex" if HASH.encoding(value, packing) == "listpack" else "hashtable",
         compacts=lambda value: True,
-        parts=Parts(lambda value: value.soonest, ExpiringHash.expire, Remaining, b"HDEL", ("h", "hexpired")),
+        parts=Parts(lambda value: value.soonest, lambda value, now_ms: value.expire(now_ms), Remaining, b"HDEL", ("h", "hexpired")),
     )
 )

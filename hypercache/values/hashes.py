@@ -22,7 +22,7 @@ _strings: Final = msgspec.msgpack.Decoder(list[bytes])
 class Hash(dict[bytes, bytes]):
     """A hash value. Change it only through `put` and `discard`."""
 
-    # `deadlines`, `order` and `until` let a hash turn into an `ExpiringHash` or a `LingeringHash` and back without being copied.
+    # `deadlines` and `order` let a hash turn into an `ExpiringHash` and back without being copied. `until` is a former name.
     __slots__ = ("_fields", "deadlines", "order", "size", "until", "versions")
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:

@@ -219,7 +219,7 @@ class HashOverlay(MappingOverlay[bytes, bytes], FieldDeadlines, Overlay):
     def __init__(self, base: Any) -> None:
         super().__init__(base, indexed=lambda: base.fields)
         self.fields = self.members
-        self.deadlines = MappingOverlay(base.deadlines if isinstance(base, ExpiringHash) else {})
+        self.deadlines = MappingOverlay(getattr(base, "deadlines", {}))
 
     def put(self, field: bytes, value: bytes) -> bool:
         """Set a field and clear its TTL. Return whether it is new."""

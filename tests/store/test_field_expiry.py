@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from hypercache.slots import SLOTS
-from hypercache.store import STAMP_STEP, Store, field_expiry
-from hypercache.store._limits import HASH_LINGER_SECONDS
+from hypercache.store import STAMP_STEP, Store
 from hypercache.store.replica import is_same_write
+from hypercache.store.table import NEVER
 from hypercache.values import decoded, encoded, type_of
-from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash, expire_at
+from hypercache.values.expiring_hashes import ExpiringHash, expire_at
 from hypercache.values.hashes import Hash
 from tests.store.stores import NOW, make, never, stamp_of
 
@@ -182,21 +182,19 @@ def test_step_limits_the_fields_of_all_hashes_together() -> None:
 
 
 def test_hash_without_a_live_field_is_deleted_without_visiting_its_fields() -> None:
-    store, value = holding(), expiring_hash(3000, 0)
-    store.put(b"k", value)
+    store = holding()
+    store.put(b"k", expiring_hash(3000, 0))
+    value = store.get(b"k")
     store.advance(NOW + 10)
     assert seen(store) is None
     assert (len(store), store.expired_fields, len(value)) == (0, 3000, 3000)
 
 
-@pytest.mark.parametrize(("lasting", "lingers"), [(300, False), (301, True)])
-def test_very_large_hash_is_not_copied_after_its_last_deadline(
-    monkeypatch: pytest.MonkeyPatch, lasting: int, lingers: bool
-) -> None:
-    monkeypatch.setattr(field_expiry, "_CONVERTED_MAX_COUNT", 300)
+def test_hash_is_not_copied_after_its_last_deadline() -> None:
     store = holding()
-    store.put(b"k", expiring_hash(400, lasting))
-    for now_ms in (NOW + 10, NOW + 10 + int(HASH_LINGER_SECONDS * 1000)):
-        store.advance(now_ms)
-        store.maintain(never)
-    assert (type(store.get(b"k")) is LingeringHash, len(store.get(b"k")), store.expire_fields()) == (lingers, lasting, 0)
+    store.put(b"k", expiring_hash(400, 300))
+    value = store.get(b"k")
+    store.advance(NOW + 10)
+    store.maintain(never)
+    assert store.get(b"k") is value
+    assert (type_of(value).values, len(value), store.soonest) == (Hash, 300, NEVER)

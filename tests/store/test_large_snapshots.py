@@ -65,7 +65,9 @@ VALUES: Final = {
     ),
     "blob": ("BF.RESERVE k 0.001 9000", "BF.ADD k #"),
 }
-KINDS = pytest.mark.parametrize("kind", VALUES)
+KINDS = pytest.mark.parametrize("kind", list(VALUES))
+# The form of a Raft store, whose values do not move to other stores.
+VALUES["ordered field TTLs"] = VALUES["field TTLs"]
 IN_PLACE: Final = ("set", "hash", "sorted set", "field TTLs", "stream")
 
 
@@ -81,6 +83,10 @@ def create(kind: str, client: EngineClient | None = None) -> EngineClient:
     client = client or EngineClient(table=TABLE)
     for each in VALUES[kind][0].split("|"):
         assert not client.run(*each.split()).startswith(b"-")
+    if kind == "ordered field TTLs":
+        store = client.session.store
+        store.table.keeps_field_order = True
+        store.put(b"k", store.get(b"k"))
     return client
 
 
@@ -126,7 +132,7 @@ def test_compiled_and_python_rdb_items_are_equal() -> None:
     assert encode_items(items) == _rdb_pieces.encode_items(items)
 
 
-@KINDS
+@pytest.mark.parametrize("kind", VALUES)
 @pytest.mark.parametrize("seed", range(2))
 def test_overlapping_snapshots_keep_their_instants_during_random_writes(kind: str, seed: int) -> None:
     client, model, rng = create(kind), create(kind), random.Random(seed)
@@ -237,7 +243,7 @@ def test_raft_snapshot_has_the_state_at_its_start(kind: str) -> None:
     assert {restored.stores.digest()} == digests != replicas.digests()
 
 
-@pytest.mark.parametrize("kind", IN_PLACE)
+@pytest.mark.parametrize("kind", [*IN_PLACE, "ordered field TTLs"])
 def test_snapshot_on_another_thread_keeps_its_instant(kind: str) -> None:
     client, rng, results = create(kind), random.Random(7), []
     store = client.session.store
@@ -294,7 +300,7 @@ def test_expired_fields_stay_in_the_snapshot() -> None:
 
 @needs_core
 def test_fields_that_come_and_go_take_no_memory_in_a_version() -> None:
-    client = create("field TTLs")
+    client = create("ordered field TTLs")
     frozen = client.session.store.freeze(reads_versions=True)
     for number in range(50):
         client.run("HSETEX", "k", "EX", 100, "FIELDS", 1, f"new{number}", "v")

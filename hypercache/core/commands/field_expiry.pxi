@@ -1,6 +1,6 @@
 # Hash field expiry (`hypercache.resp.commands.types.hash_expiry`), and the other hash commands on a large hash with deadlines.
 #
-# Python handles options after the fields, deadlines that have passed, and the first deadline of a `LargeHash`.
+# Python handles options after the fields, and deadlines that have passed.
 
 # As in Redis. Below the minimum, a deadline has a shorter encoding in a packed hash.
 cdef int64_t FIELD_DEADLINE_MAX_MS = (1LL << 46) - 1
@@ -56,7 +56,7 @@ cdef bint parse_field_request(Engine engine, Request* request, Argument* a, Fiel
 
 
 cdef bint run_on_hash_fields(Engine engine, Request* request, Argument* a, Record* record, OutputBuffer* out) except -1:
-    """Run a command that `names_fields`, or any on a value that `is_python_hash`. Return False to fall back to Python."""
+    """Run a command that `names_fields`, or any on a `LargeExpiringHash`. Return False to fall back to Python."""
     cdef int op = request.op, outcome
     cdef size_t replies = out.size
     cdef HashFields fields
@@ -71,12 +71,8 @@ cdef bint run_on_hash_fields(Engine engine, Request* request, Argument* a, Recor
     if fields.value != NULL and engine.core.writes[op] and engine.table.dirty is not None:
         # The fields that have changed are added to it.
         by = [] if names_fields(op) else engine.list_of(request)
-    if not names_fields(op) and engine.core.writes[op]:
-        outcome = change_python_hash(request, a, &fields, out)
-    elif not names_fields(op):
-        outcome = read_python_hash(engine, request, a, &fields, out)
-    elif parsed.deadline > 0 and is_large_hash(&fields):
-        outcome = FALLBACK
+    if not names_fields(op):
+        outcome = run_on_large_hash(engine, request, a, <LargeHash>fields.value, out)
     elif op == HSETEX:
         outcome = set_fields(request, a, &parsed, &fields, by, out)
     elif op in (HGETEX, HGETDEL):
@@ -190,87 +186,3 @@ cdef int set_fields(
             changed += (bytes_of(&a[i]), bytes_of(&a[i + 1]))
     add(out, b":1\r\n", 4)
     return CHANGED
-
-
-cdef int read_python_hash(Engine engine, Request* request, Argument* a, HashFields* fields, OutputBuffer* out) except -1:
-    """Run a read command that has nothing to do with deadlines."""
-    cdef int op = request.op
-    cdef dict pairs = <dict>fields.value
-    cdef Argument value = Argument(NULL, 0)
-    cdef bint exists
-    if op in (HGET, HMGET):
-        if op == HMGET:
-            add_number(out, c"*", request.count - 2)
-        return UNCHANGED if add_field_values(engine, a, 2, request.count, fields, out) else FALLBACK
-    if op in (HEXISTS, HSTRLEN):
-        exists = read_hash_field(fields, &a[2], &value)
-        add_number(out, c":", exists if op == HEXISTS else <int64_t>value.size)
-    elif op == HLEN:
-        add_number(out, c":", len(pairs))
-    elif op == HSCAN:
-        return scan_python_hash(request, a, <object>fields.value, out)
-    elif op == HRANDFIELD and request.count == 2 and len(pairs) <= RANDOM_SOURCE_MAX_COUNT:
-        name = (<object>fields.value).fields[random_index(engine.core.server.rng, len(pairs))]
-        add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-    elif op in (HGETALL, HKEYS, HVALS):
-        if op == HGETALL:
-            add_map_header(engine, len(pairs), out)
-        else:
-            add_number(out, c"*", len(pairs))
-        for name, text in pairs.items():
-            if op != HVALS:
-                add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-            if op != HKEYS:
-                add_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-    else:
-        return FALLBACK
-    return UNCHANGED
-
-
-cdef int scan_python_hash(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
-    """Run ``HSCAN key cursor [MATCH pattern] [COUNT count]``."""
-    cdef int64_t cursor = 0, count = 10, found = 0
-    cdef size_t start = out.size
-    cdef Argument pattern, field
-    if not to_int64(a[2].ptr, a[2].size, &cursor) or cursor < 0 or not read_scan(request, a, &count, &pattern):
-        return FALLBACK
-    cursor, names = value.fields.scan(cursor, max(count, len(value)) if len(value) <= FULL_SCAN_MAX_COUNT else count)
-    for name in names:
-        view_bytes(name, &field)
-        if pattern.ptr == NULL or is_match(&pattern, &field):
-            text = (<dict>value)[name]
-            add_bulk(out, field.ptr, field.size)
-            add_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-            found += 2
-    insert_list_header(out, start, found, cursor)
-    return UNCHANGED
-
-
-cdef int change_python_hash(Request* request, Argument* a, HashFields* fields, OutputBuffer* out) except -1:
-    """Run HSET, HMSET, HSETNX, HDEL or HINCRBY."""
-    cdef int op = request.op, i
-    cdef Py_ssize_t before = len(<object>fields.value)
-    cdef char[NUMBER_MAX_BYTES] digits
-    cdef Argument value = Argument(b"0", 1)
-    cdef int64_t number = 0, by = 0
-    if op == HDEL:
-        for i in range(2, request.count):
-            number += remove_hash_field(fields, &a[i])
-    elif op == HINCRBY:
-        read_hash_field(fields, &a[2], &value)
-        if not to_int64(a[3].ptr, a[3].size, &by) or not to_int64(value.ptr, value.size, &number) or sum_overflows(number, by):
-            return FALLBACK
-        number += by
-        value.ptr, value.size = digits, format_int64(number, digits)
-        write_hash_field(fields, &a[2], &value, SAME_DEADLINE)
-    elif op == HINCRBYFLOAT or request.count & 1:
-        return FALLBACK
-    elif op != HSETNX or not read_hash_field(fields, &a[2], &value):
-        for i in range(2, request.count, 2):
-            write_hash_field(fields, &a[i], &a[i + 1], 0)
-        number = len(<object>fields.value) - before
-    if op == HMSET:
-        add(out, b"+OK\r\n", 5)
-    else:
-        add_number(out, c":", number)
-    return UNCHANGED if op in (HDEL, HSETNX) and not number else CHANGED

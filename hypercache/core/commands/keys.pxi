@@ -141,13 +141,13 @@ cdef bint run_copy_or_rename(Engine engine, int op, Argument* a, int count, Outp
     if record == NULL or has_blocked_client(engine, &a[1]) or has_blocked_client(engine, &a[2]):
         return False
     stored = value_of(record) if record.value_size == OBJECT else None
-    if tags_of(record).size or not (stored is None or type(stored) in (bytes, ExpiringHash) or is_compiled_object(stored)):
+    if tags_of(record).size or not (stored is None or type(stored) in (bytes, LargeExpiringHash) or is_compiled_object(stored)):
         return False
     if op != COPY and stored is not None and engine.table.dirty is not None and content_size(record) >= DELTA_VALUE_BYTES:
         # Python reports the move (`hypercache.store._relocation`).
         return False
     fields.soonest = 0
-    if type(stored) is ExpiringHash or (stored is None and record.value_size & PACKED and value_ptr(record)[0] == EXPIRING_CODE):
+    if is_large_expiring_hash(record) or (stored is None and record.value_size & PACKED and value_ptr(record)[0] == EXPIRING_CODE):
         if not open_fields(engine.table, record, &fields):
             return False
     if op == COPY:

@@ -4,7 +4,6 @@
 from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.values.blobs import Blob, patched
 from hypercache.values.encoding_limits import Packing
-from hypercache.values.expiring_hashes import ExpiringHash, expire_at
 
 # The commands that change one value, and need neither the time nor random numbers.
 cdef dict _REPLAYED_OPS = {
@@ -66,10 +65,8 @@ cdef class DeltaReplayer:
             return False
         if type(value) is Blob:
             return name == b"hypercache.patch" and request.count == 4 and replay_patch(a, value)
-        if type(value) is ExpiringHash:
-            return replay_on_expiring_hash(request, a, value, &self.replies)
         if request.op < 0:
-            return False
+            return type(value) is LargeExpiringHash and replay_deadlines(a, request.count, value)
         if value is None:
             return edit_string(self.engine, request, a, string, self.reader.length_max, &self.replies) != FALLBACK
         if type(value) is Stream:
@@ -108,7 +105,8 @@ cdef Py_ssize_t replay_delta(store, Table table, IncomingDelta* delta, bint* is_
         return 0
     else:
         value = value_of(found.record)
-    if not (value is None or is_compiled_object(value) or type(value) is Blob or type(value) is ExpiringHash):
+    cdef bint had_deadlines = type(value) is LargeExpiringHash
+    if not (value is None or is_compiled_object(value) or type(value) is Blob or had_deadlines):
         return 0
     replayer, _replayer = _replayer or DeltaReplayer(), None
     replayer.engine.table = table
@@ -120,6 +118,8 @@ cdef Py_ssize_t replay_delta(store, Table table, IncomingDelta* delta, bint* is_
     if value is not None and type(value) is not Stream and not len(value):
         return done if found.record.value_size == OBJECT else 0
     store_replayed(store, table, delta, found, value)
+    if had_deadlines:
+        store.watch_fields(bytes_of(&delta.key), value)
     is_applied[0] = True
     return done
 
@@ -138,8 +138,6 @@ cdef int store_replayed(store, Table table, IncomingDelta* delta, KeyLookup* fou
         and restamp(table, found.slot, record, value, collection_memory(value), delta.stamp.clock)
     ):
         table.put(bytes_of(&delta.key), value, delta.deadline, boxed_stamp(delta.stamp), True)
-    if type(value) is ExpiringHash:
-        store.watch_fields(bytes_of(&delta.key), value)
     if table.received is not None:
         key = bytes_of(&delta.key)
         table.received[key] = 0
@@ -198,35 +196,22 @@ cdef bint replay_patch(Argument* a, object blob) except -1:
         return False
 
 
-cdef bint replay_on_expiring_hash(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
-    """Run a command on a hash with field deadlines. Python runs those that may remove the last deadline."""
-    cdef int count = request.count, i
+cdef bint replay_deadlines(Argument* a, int count, LargeHash value) except -1:
+    """Run HPERSIST, HPEXPIREAT or HSETEX with PXAT. Return False to fall back to Python."""
+    cdef int i
     cdef int64_t deadline = 0
-    cdef HashFields fields
-    if request.op in (HSETNX, HINCRBY) and count == 4:
-        fields.value, fields.kind = <PyObject*>value, <PyObject*>ExpiringHash
-        return change_python_hash(request, a, &fields, out) != FALLBACK
-    if request.op in (HSET, HMSET) and count > 2 and not count % 2 and len(value.deadlines) > count // 2 - 1:
-        for i in range(2, count, 2):
-            value.put(bytes_of(&a[i]), bytes_of(&a[i + 1]))
-    elif request.op == HDEL and count > 2 and len(value.deadlines) > count - 2:
-        for i in range(2, count):
-            value.discard(bytes_of(&a[i]))
-    elif is_word(a, b"HPERSIST", 8) and has_fields_at(a, count, 2, 1) and len(value.deadlines) > count - 4:
+    if is_word(a, b"HPERSIST", 8) and has_fields_at(a, count, 2, 1):
         for i in range(4, count):
-            value.persist(bytes_of(&a[i]))
+            set_large_deadline(value, &a[i], 0)
     elif is_word(a, b"HPEXPIREAT", 10) and has_fields_at(a, count, 3, 1) and read_field_deadline(&a[2], &deadline):
         for i in range(5, count):
-            field = bytes_of(&a[i])
-            if field in value:
-                expire_at(value, field, deadline)
+            set_large_deadline(value, &a[i], deadline)
     elif is_word(a, b"HSETEX", 6) and has_fields_at(a, count, 4, 2) and is_word(&a[2], b"PXAT", 4):
         if not read_field_deadline(&a[3], &deadline):
             return False
         for i in range(6, count, 2):
-            field = bytes_of(&a[i])
-            value.put_keeping_ttl(field, bytes_of(&a[i + 1]))
-            expire_at(value, field, deadline)
+            set_large_field(value, &a[i], &a[i + 1], True)
+            set_large_deadline(value, &a[i], deadline)
     else:
         return False
     return True

@@ -1,7 +1,4 @@
-# The field deadlines of a large hash, in order. It replaces the `SortedList` of `hypercache.values.expiring_hashes.ExpiringHash`.
-
-# Later deadlines count as this one, up to which every integer is an exact double.
-cdef object _DEADLINE_MAX_MS = 1 << 53
+# The field deadlines of a hash in a Raft store, in order. It replaces the `SortedList` of an `ExpiringHash`.
 
 
 @cython.final
@@ -38,7 +35,7 @@ cdef class DeadlineOrder:
         cdef Argument field
         deadline, name = pair
         view_bytes(<bytes?>name, &field)
-        put_score(self.fields, &field, min(deadline, _DEADLINE_MAX_MS))
+        put_score(self.fields, &field, min(deadline, <object>SORTED_DEADLINE_MAX_MS))
 
     def remove(self, tuple pair not None):
         """Remove an existing item."""

@@ -1,7 +1,7 @@
 # One interface to the fields of a hash and their deadlines, for every form of a hash.
 #
 # - A packed hash is unpacked into an array. Nothing changes until `store_fields`, which may still fall back to Python.
-# - An object changes at once. It is a `LargeHash`, which has no deadlines, or a class of `hypercache.values.expiring_hashes`.
+# - A `LargeHash` changes at once.
 
 cdef enum:
     # In place of a deadline, for which 0 means none.
@@ -17,7 +17,6 @@ cdef struct HashFields:
     Record* record
     # Borrowed from the record; NULL unless the hash is an object.
     PyObject* value
-    PyObject* kind
     # The earliest deadline before any change; 0 for none.
     int64_t soonest
     int count
@@ -25,15 +24,8 @@ cdef struct HashFields:
     PackedField[MEMBERS_MAX_COUNT] items
 
 
-cdef inline bint is_python_hash(Record* record) noexcept:
-    """Return whether a value is a large hash that has field deadlines, or had them recently."""
-    if record.value_size != OBJECT:
-        return False
-    return type(<object>object_ref_of(record).value) is ExpiringHash or type(<object>object_ref_of(record).value) is LingeringHash
-
-
-cdef inline bint is_large_hash(HashFields* fields) noexcept:
-    return fields.kind == <PyObject*>LargeHash
+cdef inline bint is_large_expiring_hash(Record* record) noexcept:
+    return record.value_size == OBJECT and type(<object>object_ref_of(record).value) is LargeExpiringHash
 
 
 cdef bint open_fields(Table table, Record* record, HashFields* fields) except -1:
@@ -41,16 +33,15 @@ cdef bint open_fields(Table table, Record* record, HashFields* fields) except -1
     cdef PackedReader packed
     cdef PackedField* field
     cdef const uint8_t* next = NULL
-    fields.record, fields.value, fields.kind, fields.soonest, fields.count, fields.overflows = record, NULL, NULL, 0, 0, False
+    fields.record, fields.value, fields.soonest, fields.count, fields.overflows = record, NULL, 0, 0, False
     if record == NULL:
         return True
     if record.value_size == OBJECT:
         value = value_of(record)
-        fields.value, fields.kind = <PyObject*>value, <PyObject*>Py_TYPE(value)
-        if type(value) is ExpiringHash:
-            fields.soonest = min(value.soonest, MAX_INT64)
-            return fields.soonest > table.now
-        return type(value) is LargeHash or type(value) is LingeringHash
+        if not isinstance(value, LargeHash):
+            return False
+        fields.value, fields.soonest = <PyObject*>value, soonest_deadline(<LargeHash>value)
+        return not 0 < fields.soonest <= table.now
     if open_expiring(record, table.now, &packed):
         next = packed.end + (1 if packed.count // 2 < 16 else 3)
     elif not open_record(record, HASH_CODE, &packed):
@@ -97,38 +88,31 @@ cdef bint read_hash_field(HashFields* fields, Argument* name, Argument* value) e
         if field != NULL:
             value[0] = field.value
         return field != NULL
-    if is_large_hash(fields):
-        entry = dict_find(&(<LargeHash>fields.value).entries, name)
-        if entry != NULL:
-            view_value(entry, value)
-        return entry != NULL
-    text = (<dict>fields.value).get(bytes_of(name))
-    if text is not None:
-        view_bytes(text, value)
-    return text is not None
+    entry = dict_find(&(<LargeHash>fields.value).entries, name)
+    if entry != NULL:
+        view_value(entry, value)
+    return entry != NULL
 
 
 cdef int64_t field_deadline(HashFields* fields, Argument* name) except -3:
     """Return a field's deadline, 0 if it has none, or `NO_FIELD`."""
     cdef PackedField* field
-    cdef Argument value
+    cdef DictEntry* entry
     if fields.value == NULL:
         field = packed_field(fields, name)
         return NO_FIELD if field == NULL else field.deadline
-    if type(<object>fields.value) is ExpiringHash:
-        deadline = (<dict>(<object>fields.value).deadlines).get(bytes_of(name))
-        if deadline is not None:
-            return min(deadline, MAX_INT64)
-    return 0 if read_hash_field(fields, name, &value) else NO_FIELD
+    entry = dict_find(&(<LargeHash>fields.value).entries, name)
+    if entry == NULL:
+        return NO_FIELD
+    return <int64_t>min(deadline_of_entry(<LargeHash>fields.value, entry), <uint64_t>MAX_INT64)
 
 
 cdef int write_hash_field(HashFields* fields, Argument* name, Argument* value, int64_t deadline) except -1:
-    """Set a field's value unless it is NULL, and its deadline unless it is `SAME_DEADLINE`. A `LargeHash` takes no deadline.
+    """Set a field's value unless it is NULL, and its deadline unless it is `SAME_DEADLINE`.
 
     Without a value, the field must exist.
     """
     cdef PackedField* field
-    cdef bytes text
     if fields.value == NULL:
         field = packed_field(fields, name)
         if field == NULL:
@@ -142,27 +126,19 @@ cdef int write_hash_field(HashFields* fields, Argument* name, Argument* value, i
             field.value = value[0]
         if deadline != SAME_DEADLINE:
             field.deadline = deadline
-    elif is_large_hash(fields):
-        if value != NULL:
-            hash_set(&(<LargeHash>fields.value).entries, name, value)
     else:
-        text, stored = bytes_of(name), <object>fields.value
         if value != NULL:
-            Hash.put(stored, text, bytes_of(value))
-        if deadline > 0:
-            expire_at(stored, text, deadline)
-        elif not deadline and type(stored) is ExpiringHash:
-            stored.persist(text)
+            set_large_field(<LargeHash>fields.value, name, value, True)
+        if deadline != SAME_DEADLINE:
+            set_large_deadline(<LargeHash>fields.value, name, deadline)
     return 0
 
 
 cdef bint remove_hash_field(HashFields* fields, Argument* name) except -1:
     """Remove a field. Return whether it existed."""
     cdef PackedField* field
-    if is_large_hash(fields):
-        return drop_field(&(<LargeHash>fields.value).entries, name)
     if fields.value != NULL:
-        return (<object>fields.value).discard(bytes_of(name))
+        return remove_large_field(<LargeHash>fields.value, name)
     field = packed_field(fields, name)
     if field != NULL:
         fields.count -= 1
@@ -211,14 +187,9 @@ cdef bint store_fields(Engine engine, Request* request, Argument* key, HashField
         soonest = soonest_of(fields)
         engine.set(key, &packed, deadline, request.slot, request.hashed, PACKED, True)
     else:
-        value = <object>fields.value
-        keeps_form = is_large_hash(fields) or (<PyObject*>Py_TYPE(value) == fields.kind and len(value) > COMPACT_MAX_COUNT)
-        if len(value) and not keeps_form:
-            # Python chooses the form in which it is stored.
-            engine.store.replace(bytes_of(key), value, by)
-            return True
+        value = <LargeHash>fields.value
         commit_in_place(engine, key, request.slot, request.hashed, fields.record, value, by)
-        soonest = min(value.soonest, MAX_INT64) if type(value) is ExpiringHash else 0
+        soonest = soonest_deadline(value)
     if soonest and soonest != fields.soonest:
         engine.store.watch_deadline(bytes_of(key), soonest)
     elif fields.soonest and not soonest:

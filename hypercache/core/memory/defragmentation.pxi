@@ -22,7 +22,7 @@ cdef object collection_in(Record* record):
     if type(value) is ExpiringHash:
         order = value.order
         return (<DeadlineOrder>order).fields if type(order) is DeadlineOrder else None
-    return value if type(value) in _LARGE else None
+    return value if type(value) in _LARGE or type(value) is LargeExpiringHash else None
 
 
 @cython.final
@@ -48,6 +48,8 @@ cdef class Defragmentation:
     # The key of the large collection that is being visited, or None; and `hits` before its record was visited.
     cdef bytes key
     cdef int64_t hits_before_key
+    # Whether that collection is a hash whose entries were visited, so that the order of its deadlines follows.
+    cdef bint is_at_deadlines
     # The parts of that collection, slot or index that are left. They are visited backwards, so removals skip none.
     cdef int64_t parts_left
     cdef Py_ssize_t visits_left
@@ -129,7 +131,7 @@ cdef class Defragmentation:
                 # The record takes over its own entries.
                 self.table.tagged.link(record, record)
         if record.value_size == OBJECT and collection_in(record) is not None:
-            self.key, self.parts_left = key_of(record), MAX_INT64
+            self.key, self.parts_left, self.is_at_deadlines = key_of(record), MAX_INT64, False
         else:
             self.end_key()
         return 0
@@ -147,8 +149,12 @@ cdef class Defragmentation:
         cdef bint has_more = True
         value = collection_in(record) if record != NULL and record.value_size == OBJECT else None
         while has_more and self.visits_left > 0:
-            if type(value) is LargeHash:
-                has_more = self.visit_dict_part(&(<LargeHash>value).entries)
+            if self.is_at_deadlines and isinstance(value, LargeHash):
+                value = (<LargeHash>value).timed
+            if isinstance(value, LargeHash):
+                if not self.visit_dict_part(&(<LargeHash>value).entries):
+                    self.parts_left, self.is_at_deadlines = MAX_INT64, True
+                    has_more = (<LargeHash>value).timed is not None
             elif type(value) is LargeSet:
                 has_more = self.visit_dict_part(&(<LargeSet>value).entries)
             elif type(value) is LargeSortedSet:

@@ -205,7 +205,7 @@ cdef int lazy_free_step(list lazy_free) except -1:
     if Py_REFCNT(<PyObject*>value) > 1 and type(value) is not TagIndex:
         # A snapshot has ended, and the value is still in use.
         return 0
-    if type(value) in _LARGE or type(value) is TagIndex:
+    if type(value) in _LARGE or type(value) is LargeExpiringHash or type(value) is TagIndex:
         if value.shed(LAZY_FREE_STEP_COUNT):
             lazy_free.append(value)
         return 0

@@ -103,6 +103,7 @@ cdef class Table:
     cdef object leases
     cdef bytearray leased_slots
     cdef public bint alone, direct, guarded, logged, readable, notifies, backed, importing, counts_uses
+    cdef public bint keeps_field_order  # see `hypercache.store.table.Table`
     cdef public int source_needs, event_classes
     cdef public object origin
     cdef public int64_t refresh_window_ms, ttl_ms
@@ -293,6 +294,8 @@ cdef class Table:
             ) == 1
         if type(value) is not bytes and pack(value, room, &packed):
             return self.write(at, size, packed.ptr, packed.size, PACKED, deadline, clock, origin, slot, hashed, tags, modifies) == 1
+        if type(value) is LargeExpiringHash and (self.keeps_field_order or is_small_again(len(value), collection_memory(value))):
+            value = EXPIRING_HASH.copy(value)
         text = None if type(value) is bytes or is_compiled_object(value) else compacted(value)
         if text is not None:
             return self.write(
@@ -302,7 +305,7 @@ cdef class Table:
         if type(value) is bytes:
             held.weight = allocation_size(PyBytes_GET_SIZE(value) + BYTES_HEAD)
         else:
-            value = to_large(value)
+            value = to_large_expiring(value) if type(value) is ExpiringHash and not self.keeps_field_order else to_large(value)
             held.weight = collection_memory(value)
         held.value = <PyObject*>value
         new = self.write(

@@ -12,8 +12,7 @@ from hypercache.limits import MIB
 from hypercache.replication.quorum.feed import QuorumFeed
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.resp.replies import OK, bulk
-from hypercache.store._limits import HASH_LINGER_SECONDS
-from hypercache.values.expiring_hashes import LingeringHash, expire_at
+from hypercache.values.expiring_hashes import expire_at
 from hypercache.wire.messages import QuorumCompare, QuorumWrite
 from tests.raft_stores.test_large_values import SMALL_CHANGES, fill, peak_bytes
 from tests.replication.quorum.quorums import TIMEOUT_SECONDS, QuorumGroup
@@ -182,17 +181,3 @@ def test_large_values_converge_despite_link_resets(cluster: QuorumGroup) -> None
     for key in keys:
         cluster.net.until(lambda key=key: is_everywhere(cluster, key, bytes(model[key])), 20)  # type: ignore[misc]
         assert client.run("get", key) == bulk(bytes(model[key]))
-
-
-def test_a_hash_that_has_lost_its_deadlines_returns_to_the_compiled_form() -> None:
-    client = EngineClient()
-    fill(client.run, "hash", 200)
-    store = client.session.store
-    usual = type(store.peek(b"k"))
-    client.run("hpexpire", "k", 5, "fields", 1, "m0")
-    for wait_ms, expected in ((5, LingeringHash), (int(HASH_LINGER_SECONDS * 1000), usual)):
-        client.now_ms += wait_ms
-        client.run("hset", "k", "m1", "v")
-        stamp = store.table.stamp_of(b"k")
-        store.expire_due()
-        assert (type(store.peek(b"k")), store.table.stamp_of(b"k"), client.run("hlen", "k")) == (expected, stamp, b":199\r\n")

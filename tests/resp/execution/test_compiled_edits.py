@@ -11,7 +11,6 @@ from sortedcontainers import SortedList
 from hypercache.core import COMPILED, REASON
 from hypercache.resp.replies import double
 from hypercache.values import decoded, encoded
-from hypercache.values.expiring_hashes import ExpiringHash, LingeringHash
 from hypercache.values.streams import Stream
 from hypercache.values.tags import without_tags
 from tests.conftest import seeds
@@ -120,10 +119,6 @@ def test_both_engines_give_the_same_replies_state_and_snapshots(family, seed):
         assert got == expected, words
         for client in clients:
             client.now_ms += pause_ms
-            # The core leaves more stale entries in the expiry index, and these affect the order of a hash's fields.
-            for key in (b"a", b"b", b"c"):
-                if type(client.session.store.table.get(key)) not in (ExpiringHash, LingeringHash):
-                    client.session.store.unwatch_fields(key)
         if rng.random() < 0.03:
             if frozen:
                 assert {key: encoded(without_tags(value)) for key, value, _ in frozen[1].records()}.items() >= frozen[2].items()

@@ -38,8 +38,8 @@ cdef inline bint is_compiled_object(object value) except -1:
 cdef int64_t collection_memory(object value) except -1:
     """Return a collection's memory use."""
     kind = type(value)
-    if kind is LargeHash:
-        return (<LargeHash>value).entries.bytes_used + OBJECT_BYTES
+    if kind is LargeHash or kind is LargeExpiringHash:
+        return hash_bytes(<LargeHash>value) + OBJECT_BYTES
     if kind is LargeSet:
         return (<LargeSet>value).entries.bytes_used + OBJECT_BYTES
     if kind is LargeSortedSet:
@@ -79,7 +79,7 @@ cdef int run_on_kind(Engine engine, Request* request, Argument* a, object value,
     """Dispatch by the collection's class. Return `FALLBACK` if the command is for another type."""
     cdef int code = code_for(request.op)
     cdef object kind = type(value)
-    if kind is LargeHash:
+    if kind is LargeHash or kind is LargeExpiringHash:
         return run_on_large_hash(engine, request, a, value, out) if code == HASH_CODE else FALLBACK
     if kind is LargeSet:
         return run_on_large_set(engine, request, a, value, out) if code == SET_CODE else FALLBACK

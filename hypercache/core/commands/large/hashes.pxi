@@ -4,7 +4,6 @@ cdef enum:
     LENGTH_BYTES = 4  # size of the length prefix of a value
 
 
-@cython.final
 cdef class LargeHash:
     """Equivalent of `hypercache.values.hashes.Hash` for many or long fields.
 
@@ -13,6 +12,9 @@ cdef class LargeHash:
     """
 
     cdef Dict entries
+    # Both are None until a field gets a deadline (expiring_hashes.pxi).
+    cdef bytearray times
+    cdef LargeSortedSet timed
     cdef public dict versions  # see `hypercache.values._versions`
 
     def __cinit__(self, pairs=()):
@@ -75,29 +77,32 @@ cdef class LargeHash:
     @property
     def size(self):
         """Approximate memory use in bytes."""
-        return self.entries.bytes_used
+        return hash_bytes(self)
 
     def put(self, bytes field not None, bytes value not None):
-        """Set a field; return whether it is new."""
-        cdef Argument name, string
-        view_bytes(field, &name)
-        view_bytes(value, &string)
-        save_for_versions(self, self.versions, &self.entries, &name, False)
-        return hash_set(&self.entries, &name, &string) == 1
+        """Set a field and clear its TTL. Return whether it is new."""
+        return put_hash_field(self, field, value, False)
 
     def put_keeping_ttl(self, bytes field not None, bytes value not None):
-        """Set a field's value, adding the field if needed."""
-        self.put(field, value)
+        """Set a field and keep its TTL."""
+        put_hash_field(self, field, value, True)
+
+    def expire_at(self, bytes field not None, deadline):
+        """Set an existing field's deadline in Unix milliseconds. The hash becomes a `LargeExpiringHash` in place."""
+        cdef Argument name
+        view_bytes(field, &name)
+        save_for_versions(self, self.versions, &self.entries, &name, False)
+        set_large_deadline(self, &name, max(1, deadline))
 
     def discard(self, bytes field not None):
         """Remove a field. Return whether it existed."""
         cdef Argument string
         view_bytes(field, &string)
         save_for_versions(self, self.versions, &self.entries, &string, True)
-        return drop_field(&self.entries, &string)
+        return remove_large_field(self, &string)
 
-    def rows(self, uint32_t begin, uint32_t end):
-        """Return the fields and values in a range of indexes, as one flat list."""
+    def rows(self, uint32_t begin, uint32_t end, bint with_deadlines=False):
+        """Return the fields and values in a range of indexes as one flat list, optionally each with its deadline or 0."""
         cdef list found = []
         cdef Argument string
         cdef uint32_t index
@@ -105,6 +110,8 @@ cdef class LargeHash:
             found.append(member_bytes(self.entries.ptr[index]))
             view_value(self.entries.ptr[index], &string)
             found.append(bytes_of(&string))
+            if with_deadlines:
+                found.append(deadline_of_entry(self, self.entries.ptr[index]))
         return found
 
     def copied(self):
@@ -112,6 +119,9 @@ cdef class LargeHash:
         cdef LargeHash copy = LargeHash()
         if not dict_copy(&self.entries, &copy.entries, hash_payload_size):
             raise MemoryError
+        if type(self) is LargeExpiringHash:
+            copy.timed, copy.times = self.timed.copied(), bytearray(self.times)
+            Py_SET_TYPE(copy, Py_TYPE(self))
         return copy
 
     def encoded(self):
@@ -128,7 +138,24 @@ cdef class LargeHash:
 
     def shed(self, int most):
         """Free up to this many fields, leaving the hash unusable. Return whether any remain."""
-        return dict_free_some(&self.entries, most)
+        return (self.timed is not None and self.timed.shed(most)) or dict_free_some(&self.entries, most)
+
+
+cdef inline Py_ssize_t hash_bytes(LargeHash value) noexcept:
+    """Return the memory use, without the object."""
+    if value.times is None:
+        return value.entries.bytes_used
+    cdef Py_ssize_t timed_bytes = value.timed.entries.bytes_used + score_index_bytes(&value.timed.ranks)
+    return value.entries.bytes_used + <Py_ssize_t>value.entries.count * TIME_BYTES + timed_bytes
+
+
+cdef bint put_hash_field(LargeHash value, bytes field, bytes text, bint keeps_ttl) except -1:
+    """Like `set_large_field`, but notify the snapshots first."""
+    cdef Argument name, string
+    view_bytes(field, &name)
+    view_bytes(text, &string)
+    save_for_versions(value, value.versions, &value.entries, &name, False)
+    return set_large_field(value, &name, &string, keeps_ttl)
 
 
 cdef inline void view_value(DictEntry* entry, Argument* string) noexcept nogil:
@@ -229,18 +256,18 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
         if count < 3:
             return FALLBACK
         for i in range(2, count):
-            result += drop_field(entries, &a[i])
+            result += remove_large_field(value, &a[i])
         add_number(out, c":", result)
         return CHANGED if result else UNCHANGED
     if op in (HINCRBY, HINCRBYFLOAT):
-        return increment_large_field(request, a, entries, out)
+        return increment_large_field(request, a, value, out)
     if count < 4 or count & 1 or (op == HSETNX and count != 4):
         return FALLBACK
     if op == HSETNX and dict_find(entries, &a[2]) != NULL:
         add(out, b":0\r\n", 4)
         return UNCHANGED
     while i < count:
-        result += hash_set(entries, &a[i], &a[i + 1])
+        result += set_large_field(value, &a[i], &a[i + 1], False)
         i += 2
     if op == HMSET:
         add(out, b"+OK\r\n", 5)
@@ -269,7 +296,7 @@ cdef int reply_fields(Engine engine, Request* request, Dict* entries, OutputBuff
     return UNCHANGED
 
 
-cdef int increment_large_field(Request* request, Argument* a, Dict* entries, OutputBuffer* out) except -1:
+cdef int increment_large_field(Request* request, Argument* a, LargeHash value, OutputBuffer* out) except -1:
     """Run ``HINCRBY key field integer`` or ``HINCRBYFLOAT key field number``."""
     cdef char[FLOAT_BUFFER_BYTES] sum
     cdef DictEntry* entry
@@ -278,7 +305,7 @@ cdef int increment_large_field(Request* request, Argument* a, Dict* entries, Out
     if request.count != 4:
         return FALLBACK
     string.ptr, string.size = b"0", 1
-    entry = dict_find(entries, &a[2])
+    entry = dict_find(&value.entries, &a[2])
     if entry != NULL:
         view_value(entry, &string)
     if request.op == HINCRBYFLOAT:
@@ -292,7 +319,7 @@ cdef int increment_large_field(Request* request, Argument* a, Dict* entries, Out
             return FALLBACK
         string.size = format_int64(number + by, sum)
     string.ptr = sum
-    hash_set(entries, &a[2], &string)
+    set_large_field(value, &a[2], &string, True)
     if request.op == HINCRBY:
         add_number(out, c":", number + by)
     else:

@@ -17,7 +17,7 @@ cdef bint run_on_packed(Engine engine, Request* request, Argument* a, OutputBuff
     if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= engine.table.now:
         # Python deletes the expired key after validating the arguments.
         return False
-    if names_fields(op) or (record != NULL and family_of(op) == FAMILY_HASH and is_python_hash(record)):
+    if names_fields(op) or (record != NULL and family_of(op) == FAMILY_HASH and is_large_expiring_hash(record)):
         return run_on_hash_fields(engine, request, a, record, out)
     if record == NULL:
         if op in (HSET, HMSET, HSETNX, HINCRBYFLOAT, HINCRBY, SADD, LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD):

@@ -10,7 +10,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.commands.server.info import human
 from hypercache.resp.replies import OK, bulk, double, integer, mapping, nil, text, verbatim
 from hypercache.resp.table import Needs, command, container
-from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.expiring_hashes import has_field_ttls
 from hypercache.values.hashes import Hash
 from hypercache.values.stream_usage import stream_usage
 from hypercache.values.streams import Stream
@@ -60,7 +60,7 @@ def memory_usage(session: Session, args: list[bytes]) -> bytes:
         used = _RECORD_BYTES + len(key) + stream_usage(value)
     elif isinstance(value, Hash) and value._fields is not None:
         used = _RECORD_BYTES + len(key) + value.size
-    if type(value) is ExpiringHash:
+    if has_field_ttls(value):
         # Its record in the field expiry index.
         used += _RECORD_BYTES + len(key)
     if tags := store.tags(key):

@@ -12,7 +12,7 @@ from hypercache.resp.replies import ONE, ZERO, array, bulk_or_nil, integer
 from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, CommandFunction, command
 from hypercache.resp.typed import changed, look_up, own
-from hypercache.values.expiring_hashes import deadline_of, expire_at, expiring, persist
+from hypercache.values.expiring_hashes import deadline_of, expire_at, persist
 from hypercache.values.hashes import Hash
 
 if TYPE_CHECKING:
@@ -213,7 +213,6 @@ def _expire_fields(session: Session, key: bytes, value: Hash, fields: Sequence[b
     if moment <= session.store.expiry_ms:
         _remove(session, key, value, fields)
         return
-    value = expiring(value)
     for field in fields:
         expire_at(value, field, moment)
     changed(session, key, value, "h", "hexpire", _delta(b"HPEXPIREAT", key, (b"%d" % moment,), fields))
@@ -454,7 +453,6 @@ def hsetex(session: Session, args: list[bytes]) -> bytes:
     for field, data in zip(pairs[::2], pairs[1::2], strict=True):
         # Look the method up for each field: a hash changes its class when it loses its last deadline.
         (value.put_keeping_ttl if expiry == b"KEEPTTL" else value.put)(field, data)
-    value = expiring(value) if moment else value
     for field in fields if moment else ():
         expire_at(value, field, moment)
     options = (b"PXAT", b"%d" % moment) if moment else (b"KEEPTTL",) if expiry else ()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, add_floats, parse_float, parse_int
 from hypercache.resp.commands.types.scan import scan
@@ -16,15 +17,19 @@ from hypercache.values.hashes import Hash
 from hypercache.values.members import RANDOM_SAMPLE_MAX_COUNT, drawn
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from hypercache.resp.session import Session
 
 
 _command = partial(command, group="hash", keys=(1, 1, 1), since="2.0.0")
 
+_ALL_FIELDS: Final = () if COMPILED else None
+"""The ``named`` of `look_up` for a command that needs all live fields. Python would visit the expired ones for each command, so it
+removes them instead."""
 
-def _fields(session: Session, key: bytes, named: list[bytes] | None = None) -> Mapping[bytes, bytes]:
+
+def _fields(session: Session, key: bytes, named: Sequence[bytes] | None = _ALL_FIELDS) -> Mapping[bytes, bytes]:
     """Return a hash for reading. A missing key yields an empty mapping."""
     return look_up(session, key, Hash, named) or _EMPTY
 
@@ -277,7 +282,7 @@ def hscan(session: Session, args: list[bytes]) -> bytes:
 def hrandfield(session: Session, args: list[bytes]) -> bytes:
     """Reply with random fields: ``HRANDFIELD key [count [WITHVALUES]]``."""
     if len(args) == 2:
-        value = look_up(session, args[1], Hash)
+        value = look_up(session, args[1], Hash, _ALL_FIELDS)
         return nil(session.resp) if value is None else bulk(session.server.rng.choice(value.fields))
     count = parse_int(args[2])
     with_values = len(args) == 4 and args[3].upper() == b"WITHVALUES"
@@ -285,7 +290,7 @@ def hrandfield(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(SYNTAX_ERROR)
     if abs(count) > INT64_MAX // (2 if with_values else 1):
         raise CommandError("ERR value is out of range")
-    value = look_up(session, args[1], Hash)
+    value = look_up(session, args[1], Hash, _ALL_FIELDS)
     if value is None or not count:
         return EMPTY_ARRAY
     if count < -RANDOM_SAMPLE_MAX_COUNT:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.core import COMPILED
 from hypercache.store import field_expiry
 from tests.resp.exchange import EngineClient
 from tests.resp.pubsub.test_keyspace_events import Listener
@@ -300,6 +301,7 @@ def with_many_expired_fields(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
     [
         *((each, 0) for each in ("hget h 7", "hmget h a 7", "hlen h", "hexists h 7", "hstrlen h 7", "httl h fields 3 a b 7")),
         *((each, 0) for each in ("hscan h 0 count 500", "hset h x y", "hdel h a b c")),
+        *((each, 0 if COMPILED else 200) for each in ("hrandfield h 3 withvalues", "hgetall h", "hkeys h", "hvals h")),
         *((each, 1) for each in ("hset h 7 x", "hsetnx h 7 x", "hdel h 7 7 a", "hincrby h 7 -1", "hincrbyfloat h 7 0.5")),
         *((each, 2) for each in ("hexpire h 900 fields 2 7 a", "hpersist h fields 2 7 b", "hgetdel h fields 2 7 a")),
         *((each, 2) for each in ("hgetex h persist fields 2 7 b", "hsetex h fnx keepttl fields 1 7 x")),
@@ -309,12 +311,24 @@ def test_command_leaves_the_expired_fields_that_it_does_not_name(
     monkeypatch: pytest.MonkeyPatch, request_: str, removed: int
 ) -> None:
     client, reference = with_many_expired_fields(monkeypatch), with_many_expired_fields(monkeypatch)
-    run(reference, "hkeys h")
+    while reference.run("ping") and reference.session.store.expire_fields():
+        pass
     assert sorted(run(client, request_).split()) == sorted(run(reference, request_).split())
     # The number of fields is an argument too.
     assert (client.session.store.expired_fields, reference.session.store.expired_fields) == (removed, 200)
-    for each in ("hlen h", "httl h fields 3 a b 7", "hgetall h", "exists h"):
+    for each in ("hlen h", "httl h fields 3 a b 7", "exists h"):
         assert run(client, each) == run(reference, each)
+    assert pairs_of(client) == pairs_of(reference)
+
+
+def pairs_of(client: EngineClient) -> dict[str, str]:
+    words = run(client, "hgetall h").split()
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
+def test_random_fields_are_all_the_live_ones_and_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = with_many_expired_fields(monkeypatch)
+    assert {run(client, "hrandfield h") for _ in range(40)} == set(run(client, "hrandfield h -40").split()) == {"a", "b", "c"}
 
 
 def test_scan_finds_all_live_fields_while_the_expired_ones_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
