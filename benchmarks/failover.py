@@ -48,7 +48,7 @@ OPTIONS: Final = ("tls", "log", "data", "ours", "sentinel")
 _DATA_BYTES: Final = 1 << 30
 _QUICK_DATA_BYTES: Final = 1 << 24
 _DATA_KILL_SECONDS: Final = 0.3
-"""What a kill may take longer with data: Linux frees the memory of a process before it closes its sockets."""
+"""Extra time allowed for a kill with data: Linux frees the memory of a process before it closes its sockets."""
 
 _VALUE: Final = bytes(4096)
 _KEYS: Final = [f"key:{number}" for number in range(16)]

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Disks(msgspec.Struct, frozen=True):
-    """What one node knows about the disks of the cache nodes that it reaches, and about its own."""
+    """The disk states of one node and of the cache nodes that it reaches, as that node sees them."""
 
     reached: frozenset[int]
     healthy: frozenset[int]  # those with no doubt about any disk

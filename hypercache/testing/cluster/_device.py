@@ -15,7 +15,7 @@ _POLL_SECONDS: Final = 0.05
 
 
 class DiskFault(StrEnum):
-    """What is wrong with a disk."""
+    """A kind of disk failure."""
 
     FULL = "full"
     HUNG = "hung"

@@ -149,7 +149,7 @@ class Durations:
 
 
 class Ledger:
-    """What the leader of one term knows about the leases that may be valid. ``began`` is any time after its election.
+    """Tracks the leases that may be valid, for the leader of one term. ``began`` is any time after its election.
 
     An earlier leader needed a majority for each grant. So its leases began before the last contact that some voter of any majority
     has had with an earlier leader.
