@@ -158,6 +158,7 @@ class Replication:
             unmet=lambda store: self.copies.unmet(store),
             unready=lambda store, node_id: self.copies.unready(store, node_id),
             unfenced=lambda: unfenced_members(state()),
+            requests_lag=lambda: self.copies.is_enabled,
         )
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
@@ -241,7 +242,10 @@ class Replication:
         committed = self.replicator.ring.committed
         # A primary that may not serve now may have been replaced, or may still be waiting for changes.
         is_in_sync = committed.own_id in committed.live and self.copies.is_settled
-        return is_in_sync and primary != committed.own_id and not self.inbound.is_torn(primary)
+        if not is_in_sync or primary == committed.own_id or self.failover.pending:
+            return False
+        # Any member may have been the primary of these slots, or may be it in a ring version that this node has yet to apply.
+        return not any(map(self.inbound.is_torn, committed.live | committed.syncing))
 
     def stats(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""

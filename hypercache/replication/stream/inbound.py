@@ -27,7 +27,7 @@ _ENTRY_BYTES: Final = 160
 
 
 class Backlog(NamedTuple):
-    """The keys of the latest units, for replicas that lack them after the sender has failed."""
+    """The keys of the latest units, for replicas that lack them after the sender has failed or has handed its slots over."""
 
     since: int  # it has all units after this position that another replica may lack
     settled: int  # as in `UnitHead`
@@ -184,9 +184,14 @@ class InboundStream:
             if dropped > self._since:
                 self._since = dropped
 
+    @property
+    def backlog(self) -> Backlog:
+        """The backlog. It is valid until the next unit."""
+        return Backlog(self._since, self._settled, self._entries)
+
     def pop_backlog(self) -> Backlog:
         """Remove and return the backlog. The next unit must stand alone."""
-        backlog = Backlog(self._since, self._settled, self._entries)
+        backlog = self.backlog
         self._entries, self._entries_bytes, self._since = deque(), 0, self.position
         self._end_range()
         return backlog
@@ -228,7 +233,7 @@ class InboundStreams:
     Attributes:
         by_node: the streams by node id.
         backlog_bytes: each stream's share of `UNIT_BACKLOG_MAX_BYTES`.
-        torn_changes: how often a result of `is_torn` has changed.
+        torn_changes: how often a result of `is_torn` has changed, or a failover has begun or ended.
         outside_unit: called with the sender's id for each message with changes that is accepted outside a unit.
     """
 

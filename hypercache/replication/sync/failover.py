@@ -27,12 +27,12 @@ from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
-from hypercache.slots import slot_of
+from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -188,6 +188,7 @@ class Failover:
             return
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog(), begun=stream.begun)
         self.failed[node_id] = failed
+        self._inbound.torn_changes += 1
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
         failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._warn_of_delay, failed)
         for peer in sorted(failed.awaited):
@@ -237,6 +238,7 @@ class Failover:
     def _publish(self, failed: FailedNode, outcome: Outcome) -> None:
         if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
             failed.outcome = outcome
+            self._inbound.torn_changes += 1
             for callback in self.finished:
                 callback(failed.node_id, outcome is Outcome.IN_SYNC)
 
@@ -316,17 +318,50 @@ class Failover:
         feed = replicator.peers[peer].feed
         if peer not in failed.supplied:
             failed.supplied.add(peer)
-            replicator.send_floors(peer, with_all_keys=True)
-            for name, keys in failed.backlog.keys_after(position).items():
-                store = self._keyspace.stores.get(name)
-                if store is not None:
-                    view, count = replicator.ring.view.of(name), replicator.replicas_of(store)
-                    shared = [key for key in keys if peer in view.targets(slot_of(key), count)]
-                    feed.outbox.add_copies(name, sorted(shared))
-                    self.supplied_keys += len(shared)
+            self._queue(peer, failed.backlog.keys_after(position))
         feed.prompt()
         replicator.poke()
         return True
+
+    def _queue(self, peer: int, keys_by_store: Mapping[str, Collection[bytes]]) -> None:
+        """Queue the floors for a replica, and those of some keys that it holds."""
+        replicator = self._replicator
+        replicator.send_floors(peer, with_all_keys=True)
+        for name, keys in keys_by_store.items():
+            store = self._keyspace.stores.get(name)
+            if store is not None:
+                view, count = replicator.ring.view.of(name), replicator.replicas_of(store)
+                shared = [key for key in keys if peer in view.targets(slot_of(key), count)]
+                replicator.peers[peer].feed.outbox.add_copies(name, sorted(shared))
+                self.supplied_keys += len(shared)
+
+    # Handovers
+
+    def pass_on(self, source: int, lagging: Mapping[int, int], stores: Collection[str], slots: int) -> None:
+        """Queue an old primary's last writes to some slots for the other replicas. Call it before this node serves those slots.
+
+        ``lagging`` has the positions of the members that may lack such writes. A replica that the backlog does not cover is
+        compared instead, and is torn until then.
+        """
+        replicator, stream = self._replicator, self._inbound.by_node.get(source)
+        opened = [store for name, store in self._keyspace.stores.items() if name in stores]
+        views = [(replicator.ring.view.of(each.name), replicator.replicas_of(each)) for each in opened]
+        others = sorted(self._committed.live & replicator.peers.keys() - {source})
+        replicas = [peer for peer in others if any(slots & view.shared_with(peer, count) for view, count in views)]
+        backlog = None if stream is None or stream.torn else stream.backlog
+        covered = []
+        for peer in lagging.keys() & replicas:
+            if backlog is not None and lagging[peer] and backlog.covers(lagging[peer]):
+                covered.append(lagging[peer])
+            else:
+                replicator.peers[peer].feed.on_overflow()
+        if backlog is not None and covered:
+            flags, found = slots.to_bytes(SLOTS), backlog.keys_after(min(covered))
+            keys = {name: [key for key in found[name] if flags[slot_of(key)]] for name in found if name in stores}
+            # All replicas get the keys, so that the backlog of the next primary has them too.
+            for peer in replicas:
+                self._queue(peer, keys)
+        replicator.poke()
 
 
 def _share_slots(view: View, one: int, other: int) -> bool:

@@ -66,6 +66,7 @@ class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
     ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
+    ``requests_lag`` is passed to `Handover`.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
@@ -87,9 +88,11 @@ class SyncGroups:
         unmet: Callable[[str], int | None] = lambda store: None,
         unready: Callable[[str, int], int] = lambda store, node_id: 0,
         unfenced: Callable[[], set[int]] = set,
+        requests_lag: Callable[[], bool] = bool,
     ) -> None:
+        self._requests_lag = requests_lag
         self._unfenced = unfenced
-        self._rivals: dict[str, set[int]] = {}  # by unsharded store, the unfenced members that may be serving it
+        self._unfenced_primaries: dict[str, set[int]] = {}  # by unsharded store, the unfenced members that may be serving it
         self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
         self.caught_up: Listeners[[]] = Listeners()
@@ -193,21 +196,22 @@ class SyncGroups:
     def fences_changed(self) -> None:
         """Apply a change in the result of ``unfenced``."""
         unfenced = self._unfenced()
-        self._rivals = {name: nodes & unfenced for name, nodes in self._rivals.items()}
+        self._unfenced_primaries = {name: nodes & unfenced for name, nodes in self._unfenced_primaries.items()}
         self._update_holds()
         self.publish()
 
-    def _find_rivals(self, name: str, old: View, new: View, unfenced: set[int]) -> set[int]:
+    def _find_unfenced_primaries(self, name: str, old: View, new: View, unfenced: set[int]) -> set[int]:
         """Return the unfenced members that may be serving a store. Call it before the store's group follows a ring change."""
         before = self._rings[name].view
-        if not before.unsharded or new.version > old.version + 1:
+        # Only the primary knows whether its predecessor has handed the store over.
+        if not before.unsharded or before.primaries[0] != new.own_id or new.version > old.version + 1:
             return unfenced
-        return unfenced & {before.primaries[0], *self._separate[name].handover.by_source(), *self._rivals.get(name, ())}
+        return unfenced & {*self._separate[name].handover.by_source(), *self._unfenced_primaries.get(name, ())}
 
     def _must_hold(self, group: Group) -> bool:
         view = group.ring.view
-        has_rival = any(nodes and self._separate.get(name) is group for name, nodes in self._rivals.items())
-        must_wait = (self._holding_unsharded and view.exclusive) or (has_rival and view.unsharded)
+        has_unfenced = any(nodes and self._separate.get(name) is group for name, nodes in self._unfenced_primaries.items())
+        must_wait = (self._holding_unsharded and view.exclusive) or (has_unfenced and view.unsharded)
         return must_wait and view.primaries[0] == view.own_id
 
     def _update_holds(self) -> None:
@@ -259,7 +263,16 @@ class SyncGroups:
         )
         catch_up.on_in_sync.subscribe(self._on_in_sync)
         catch_up.on_complete.subscribe(lambda: self.caught_up())
-        handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores, store=name or "")
+        handover = Handover(
+            ring,
+            self._anti_entropy,
+            catch_up,
+            self._failover,
+            clock=self._clock,
+            stores=stores,
+            store=name or "",
+            requests_lag=self._requests_lag,
+        )
         handover.changed.subscribe(self.publish)
         handover.stuck.subscribe(self.stuck)
         handover.received.subscribe(partial(self.handed_over, handover))
@@ -284,7 +297,9 @@ class SyncGroups:
             group = self._separate[name] = self._new_group(ring, name)
             group.handover.inherit(self.sharded.handover)
         unfenced = self._unfenced()
-        self._rivals = {name: self._find_rivals(name, old, new, unfenced) for name in self._separate} if unfenced else {}
+        self._unfenced_primaries = (
+            {name: self._find_unfenced_primaries(name, old, new, unfenced) for name in self._separate} if unfenced else {}
+        )
         for ring in self._rings.values():
             ring.update()
         for name in added if self._started else ():

@@ -14,6 +14,7 @@ from hypercache.wire.messages import (
     DigestRequest,
     FailoverRequest,
     GenericError,
+    HandoverLagRequest,
     HandoverRequest,
     JointDigest,
     SlotPull,
@@ -101,6 +102,7 @@ def sync_handlers(
         ),
         SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
         SyncHandler(HandoverRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),
+        SyncHandler(HandoverLagRequest, lambda context, message: source.respond_with_lag(context.node_id, _view(context) or 0)),
     ]
 
 

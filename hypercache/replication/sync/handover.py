@@ -6,6 +6,9 @@ it has applied the same ring and every change is acknowledged (`hypercache.repli
 That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
+The response names the other replicas that may lack the old primary's last writes. This node sends them those writes before its own,
+because its transactions build on them (`Failover.pass_on`).
+
 The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead. A node that is cut off from the
 majority cannot have a silent replica marked down, so it does not wait in the stores that both sides of a partition serve.
 
@@ -35,11 +38,11 @@ from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
-from hypercache.replication.sync.handover_source import STILL_SENDING
+from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, flags_of, slots_in
 from hypercache.wire import Extension, More
-from hypercache.wire.messages import HandoverRequest, HandoverResponse
+from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse, HandoverRequest, HandoverResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -66,6 +69,7 @@ class Handover:
     Args:
         stores: returns the stores that ``ring`` places.
         store: the store whose own view ``ring`` shows; empty for the sharded stores.
+        requests_lag: returns whether all members accept HandoverLagRequest.
 
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
@@ -88,6 +92,7 @@ class Handover:
         clock: IReactorTime,
         stores: Callable[[], list[str]],
         store: str = "",
+        requests_lag: Callable[[], bool] = bool,
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
@@ -100,6 +105,7 @@ class Handover:
         self._ring = ring
         self._stores = stores
         self._store = store
+        self._requests_lag = requests_lag
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._failover = failover
@@ -110,6 +116,7 @@ class Handover:
         self._requests: dict[int, int] = {}
         self._jobs: dict[int, SyncJob] = {}
         self._retries: dict[int, Any] = {}
+        self._lagging: dict[int, dict[int, int]] = {}  # by old primary, `lagging_in` of its response
         self._overdue: set[int] = set()  # the old primaries whose timer has expired while they responded
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
@@ -208,6 +215,7 @@ class Handover:
         # A slot may have moved back and returned since, so earlier requests no longer count.
         self._requests.pop(source, None)
         self._jobs.pop(source, None)
+        self._lagging.pop(source, None)
         slots = self._by_source.get(source, 0)
         if not slots or source in self._failover.pending:
             return
@@ -219,8 +227,9 @@ class Handover:
             return
         extension = Extension(more=More(view=self._ring.view.version))
         on_response = partial(self._on_response, source, slots)
+        request = HandoverLagRequest() if self._requests_lag() else HandoverRequest()
         try:
-            self._requests[source] = link.ask(HandoverRequest(), on_response, timeout=HANDOVER_MAX_SECONDS, extension=extension)
+            self._requests[source] = link.ask(request, on_response, timeout=HANDOVER_MAX_SECONDS, extension=extension)
         except HyperCacheError:
             self._schedule_retry(source)
 
@@ -231,11 +240,12 @@ class Handover:
     def _on_response(self, source: int, slots: int, number: int, response: Message | RequestError) -> None:
         if self._requests.get(source) != number:
             return
-        if not isinstance(response, HandoverResponse):
+        if not isinstance(response, HandoverResponse | HandoverLagResponse):
             if response == STILL_SENDING and source in self._timeouts:
                 self._timeouts[source].reset(HANDOVER_MAX_SECONDS)
             self._schedule_retry(source)
             return
+        self._lagging[source] = lagging_in(response) if isinstance(response, HandoverLagResponse) else {}
         is_followed = source == self._followed and self._failover.has_complete_units(source)
         has_sent_all = response.told and not self._failover.has_restarted(source)
         if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
@@ -306,7 +316,13 @@ class Handover:
 
     def _complete(self, source: int, slots: int) -> int:
         """Like `_settle`, for slots of which this node has all writes of that node."""
-        self.received(source, slots & self._by_source.get(source, 0))
+        awaited, view = self._by_source.get(source, 0), self._ring.view
+        completed = slots & awaited
+        # A transaction of an unsharded store may span the batches.
+        if completed and self._lagging.get(source) and (completed == awaited or not view.unsharded):
+            served = view.served_by((view.own_id,)) if view.unsharded else completed
+            self._failover.pass_on(source, self._lagging[source], self._stores(), served)
+        self.received(source, completed)
         return self._settle(source, slots)
 
     def _settle(self, source: int, slots: int) -> int:
@@ -331,6 +347,7 @@ class Handover:
                 if timer.active():
                     timer.cancel()
         self._overdue &= self._by_source.keys()
+        self._lagging = {source: each for source, each in self._lagging.items() if source in self._by_source}
         waiting = self.awaited
         self._reclaimed &= waiting
         if self.holding or (waiting and self._ring.view.unsharded):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -11,7 +12,7 @@ from hypercache.limits import STORES_MAX_COUNT
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.wire import ErrorCode
-from hypercache.wire.messages import GenericError, HandoverResponse
+from hypercache.wire.messages import GenericError, HandoverLagResponse, HandoverResponse
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -28,9 +29,17 @@ _DRAIN_SECONDS: Final = 0.25
 STILL_SENDING: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "large changes are still in transit")
 """The new primary must ask again, and must not serve the slots meanwhile. A comparison would only send the changes twice."""
 
+_LAGGING: Final = struct.Struct(">QQ")
+
+
+def lagging_in(response: HandoverLagResponse) -> dict[int, int]:
+    """Return the positions in `HandoverLagResponse.lagging` by node id."""
+    data = response.lagging
+    return dict(_LAGGING.iter_unpack(data[: len(data) - len(data) % _LAGGING.size]))
+
 
 class HandoverSource:
-    """Handles HandoverRequest."""
+    """Handles HandoverRequest and HandoverLagRequest."""
 
     def __init__(self, ring: Ring, changes: Changes, anti_entropy: AntiEntropy, *, clock: IReactorTime) -> None:
         self._ring = ring
@@ -44,6 +53,11 @@ class HandoverSource:
         ring.changed.subscribe(self._ring_changed)
 
     def respond(self, node_id: int, version: int) -> Deferred[Message]:
+        """Like `respond_with_lag`, for a HandoverRequest."""
+        response = self.respond_with_lag(node_id, version)
+        return response.addCallback(lambda found: HandoverResponse(found.told) if isinstance(found, HandoverLagResponse) else found)
+
+    def respond_with_lag(self, node_id: int, version: int) -> Deferred[Message]:
         """Respond once the member has been sent all writes that this node accepted.
 
         Args:
@@ -84,18 +98,34 @@ class HandoverSource:
         if self._positions is None:
             self._positions = positions
         # The new primary would discard a change that it has refused. A replica that lacks one would have the new primary's changes
-        # without those before them, so the replicas in sync are awaited too, for a short time.
+        # without those before them, so the replicas in sync are awaited too, for a short time. The response names the late ones.
         live = self._ring.committed.live
-        acks = {each: AckWatch(peer) for each, peer in replicator.peers.items() if each == node_id or (each in live and peer.link)}
-        for watch in acks.values():
+        acks = {each: AckWatch(peer) for each, peer in replicator.peers.items() if each == node_id or each in live}
+        awaited = [watch for each, watch in acks.items() if each == node_id or watch.peer.link]
+        for watch in awaited:
             watch.peer.request_acks()
         outcome = partial(self._outcome, node_id, acks.get(node_id))
 
         def is_decided() -> bool:
             found = outcome()
-            return found is not None and (not found.told or all(watch.is_in_sync() for watch in acks.values()))
+            return found is not None and (not found.told or all(watch.is_in_sync() for watch in awaited))
 
-        replicator.progress.wait(is_decided, lambda: response.callback(outcome() or self._overdue(node_id)), _DRAIN_SECONDS)
+        def respond() -> None:
+            found: Message = outcome() or self._overdue(node_id)
+            if isinstance(found, HandoverResponse):
+                found = HandoverLagResponse(
+                    found.told, b"".join(self._lag(each, acks[each]) for each in sorted(acks.keys() - {node_id}))
+                )
+            response.callback(found)
+
+        replicator.progress.wait(is_decided, respond, _DRAIN_SECONDS)
+
+    def _lag(self, node_id: int, acks: AckWatch) -> bytes:
+        """Return a member's entry of `HandoverLagResponse.lagging`, which is empty if the member has all changes."""
+        feed = acks.peer.feed
+        if feed.overflowed or self._anti_entropy.lacks_changes(node_id):
+            return _LAGGING.pack(node_id, 0)
+        return b"" if acks.is_in_sync() else _LAGGING.pack(node_id, feed.window.last_confirmed)
 
     def _outcome(self, node_id: int, acks: AckWatch | None) -> HandoverResponse | None:
         """Return the response, or None while the feed is still sending."""

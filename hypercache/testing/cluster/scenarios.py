@@ -37,6 +37,7 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     flushes: float = 0.0  # probability that a write is a FLUSHALL
     counts: bool = True  # whether a client periodically runs DBSIZE and SCAN
     transfers: bool = False  # whether the workload is `hypercache.testing.cluster.transfers` instead
+    may_merge: bool = False  # whether transfers may be torn after a node has logged that no replica was in sync
     long_work: bool = False  # whether the workload and the faults are those of `hypercache.testing.cluster.long_work`
     episodes: tuple[tuple[str, str], ...] = ()  # its pairs of work and fault; by default they are random
     quorum_replicas: int = 0  # if not 0, the workload is `hypercache.testing.cluster.quorum_load` on so many replicas
@@ -130,17 +131,18 @@ def transfers(seed: int) -> ClusterScenario:
 
 
 def firewalls(seed: int) -> ClusterScenario:
-    """Like `transfers`, but most partitions reject connections, and the nodes have different timeouts."""
+    """Like `transfers`, but most partitions reject connections, the nodes have different timeouts, and splits overlap any fault."""
     rng = random.Random(seed)
     count = rng.choice((3, 3, 5))
     return ClusterScenario(
         weights=(128,) * count,
-        faults=only(every=0.7, isolate=4.0, sleep=0.5, crash=0.5, rejects=0.7, longest=3.5, singly=True, durable=1.0),
+        faults=only(every=0.7, isolate=4.0, split=1.0, sleep=0.5, crash=0.5, rejects=0.7, longest=3.5, singly=True, durable=1.0),
         settings=("resp.databases=1", "cluster.sharding=off", f"cluster.relay={rng.choice(('true', 'false'))}"),
         own_settings=different_timeouts(rng, count),
         one_primary=True,
         drift=0.04,
         transfers=True,
+        may_merge=True,
     )
 
 

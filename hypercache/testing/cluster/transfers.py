@@ -1,16 +1,20 @@
 """Workload of the cluster simulator: transfers between accounts in different slots, whose sum must stay 0.
 
 The first transfer unshards the store. A failover may lose transfers, but no client may ever see half of one: not at the primary,
-not at a replica, and not after the replicas have converged.
+not at a replica, and not after the replicas have converged. Only overlapping faults can leave no replica in sync. If the scenario
+has them, the check ends when a node logs that it serves or merges copies without an agreed history.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.testing.cluster.observed_data import STORE, store_of
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.scenarios import ClusterScenario
     from hypercache.testing.cluster.world import World
 
@@ -19,6 +23,7 @@ _LARGE_BYTES: Final = 10_000
 """Padding of every second account. Large and small values are replicated in different ways."""
 
 _TIMEOUT_SECONDS: Final = 12.0
+_WATCH_SECONDS: Final = 0.02
 _TRANSFER: Final = b"""
 local function add(key, amount, padding)
     local balance = tonumber(string.match(redis.call('GET', key) or '0', '^-?%d+'))
@@ -41,11 +46,15 @@ class TransferLoad:
         self._scenario = scenario
         self._violation = on_violation
         self._active = True
+        self._is_merged = False
+        if scenario.may_merge:
+            world.started.subscribe(self._watch_merges)
 
     def start(self) -> None:
         """Start the clients."""
         for _ in range(self._scenario.clients):
             self._later(self._step)
+        self._watch_replicas()
 
     def stop(self) -> None:
         """Stop sending commands."""
@@ -54,6 +63,25 @@ class TransferLoad:
     def read_all(self, done: Callable[[], None]) -> None:
         """Audit the accounts one last time."""
         self._audit((), lambda succeeded: done() if succeeded else None)
+
+    def _watch_merges(self, host: Host) -> None:
+        def on_merge(store: str, slots: int) -> None:
+            self._is_merged |= store == STORE
+
+        assert host.node is not None
+        host.node.sharding.replication.copies.unclean.subscribe(on_merge)
+
+    def _watch_replicas(self) -> None:
+        """Add up the accounts of each replica that would serve a READONLY client. The auditors would miss a short violation."""
+        world = self._world
+        for host in world.hosts.values() if self.transfers and not self._is_merged else ():
+            store = store_of(host)
+            if store is not None and host.is_running and host.node is not None and host.node.routing.router.replica_slots(store):
+                balances = [int(store.peek(key) or 0) for key in ACCOUNTS]
+                if sum(balances):
+                    self._violation(f"node {host.number} would serve part of a transfer at {world.clock.seconds():.3f}: {balances}")
+        if self._active:
+            world.clock.schedule(_WATCH_SECONDS, self._watch_replicas)
 
     def _step(self) -> None:
         random = self._world.random
@@ -72,7 +100,7 @@ class TransferLoad:
     def _audit(self, setup: Sequence[Sequence[bytes]], done: Callable[[bool], None]) -> None:
         def on_reply(reply: Any) -> None:
             balances = [int(value or 0) for value in reply] if isinstance(reply, list) else []
-            if sum(balances) != 0:
+            if sum(balances) != 0 and not self._is_merged:
                 self._violation(f"{'a READONLY' if setup else 'a'} client sees part of a transfer: {balances}")
             done(isinstance(reply, list))
 

@@ -363,3 +363,19 @@ class HandoverResponse(Message, frozen=True, gc=False):
     TYPE = 0x72
     PARTS = (flag("told"),)
     told: bool  # all of the responder's accepted changes were sent before this; if false, the slots must be compared
+
+
+class HandoverLagRequest(Message, frozen=True, gc=False):
+    """Replaces HandoverRequest from feature level 6 on; answered by HandoverLagResponse."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x55, 0x56, True
+    PARTS = ()
+
+
+class HandoverLagResponse(Message, frozen=True, gc=False):
+    """Like HandoverResponse, with the other members in sync that may lack changes: node id and acknowledged position, u64 each."""
+
+    TYPE = 0x56
+    PARTS = (flag("told"), rest("lagging"))
+    told: bool
+    lagging: bytes  # a position is 0 if it is unknown
