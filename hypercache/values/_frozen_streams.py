@@ -30,6 +30,10 @@ class FrozenDeliveries(Mapping[Id, Pending]):
         self._old: dict[Id, Pending | None] = {}  # None for an entry that was added later
         live.versions = (*(each for each in live.versions if each() is not None), weakref.ref(self))
 
+    def reads(self, order: list[Id]) -> bool:
+        """Return whether this object needs all ids of a list."""
+        return order is self._order
+
     def save(self, entry: Id) -> None:
         """Keep an entry that is about to be added, replaced or removed."""
         if entry <= self._last:

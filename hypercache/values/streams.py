@@ -41,6 +41,8 @@ ENTRY_BYTES: Final = 200
 PENDING_BYTES: Final = 400
 _EMPTY_BYTES: Final = 1000
 _STALE_IDS_COUNT: Final = 16
+_PURGE_PERIOD_COUNT: Final = 251  # a prime, so that regular patterns of acknowledgements reach all their regions
+_PURGE_REACH_COUNT: Final = 512
 
 
 def trim_limit(packing: Packing) -> int:
@@ -91,10 +93,11 @@ class Pending(msgspec.Struct, array_like=True):
 class Deliveries(dict[Id, Pending]):
     """A pending entries list (PEL), by id."""
 
-    __slots__ = ("order", "versions")
+    __slots__ = ("_purge_at", "order", "versions")
 
     def __init__(self) -> None:
         self.order: list[Id] = []  # sorted ids; most arrive in order, and removed ones are purged lazily
+        self._purge_at = _PURGE_PERIOD_COUNT  # the number of removed ids in `order` at which `_purge_around` is due
         self.versions: tuple[Callable[[], Any], ...] = ()  # weak references to each `FrozenDeliveries` of it
 
     def _before_change(self, entry: Id) -> None:
@@ -121,18 +124,30 @@ class Deliveries(dict[Id, Pending]):
         if self.versions:
             self._before_change(entry)
         pending = self.pop(entry, None)
-        if len(self.order) > 2 * len(self) + _STALE_IDS_COUNT:
-            self.order = [each for each in self.order if each in self]
+        removed = len(self.order) - len(self)
+        if removed > len(self) + _STALE_IDS_COUNT:
+            self.order, self._purge_at = [each for each in self.order if each in self], _PURGE_PERIOD_COUNT
+        elif removed >= self._purge_at:
+            self._purge_around(entry)
         return pending
+
+    def _purge_around(self, entry: Id) -> None:
+        """Purge a part of a long list, so that it rarely needs a rebuild, and no search passes many removed ids."""
+        if any((version := each()) is not None and version.reads(self.order) for each in self.versions):
+            self.order = self.order.copy()
+        index = bisect_left(self.order, entry)
+        part = slice(max(0, index - _PURGE_REACH_COUNT), index + _PURGE_REACH_COUNT)
+        self.order[part] = [each for each in self.order[part] if each in self]
+        self._purge_at = len(self.order) - len(self) + _PURGE_PERIOD_COUNT
 
     def within(self, first: Id = ZERO, last: Id = LAST) -> Iterator[Id]:
         """Yield the ids in an inclusive range. The list may change during the iteration."""
         order = self.order
-        for index in range(bisect_left(order, first), len(order)):
-            if order[index] > last:
-                return
-            if order[index] in self:
-                yield order[index]
+        index = bisect_left(order, first)
+        while index < len(order) and (entry := order[index]) <= last:
+            if entry in self:
+                yield entry
+            index = index + 1 if index < len(order) and order[index] is entry else bisect_right(order, entry)
 
     def in_order(self) -> Iterator[tuple[Id, Pending]]:
         """Yield the (id, pending entry) pairs in order."""
