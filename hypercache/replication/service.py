@@ -166,7 +166,9 @@ class Replication:
         self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
         self.gate.on_merge.subscribe(self.lost_writes.merged)
         _, self.catching_up, self.handover = self.groups.sharded
-        self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
+        self._handover_source = HandoverSource(
+            self.replicator.ring, self.changes, self.anti_entropy, clock=clock, unfinished=self.groups.unfinished
+        )
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
 
     def _add_gates(

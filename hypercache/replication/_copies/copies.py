@@ -364,6 +364,8 @@ class Copies:
             report, slots = reports.get(node_id), awaited
             if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
                 continue
+            if node_id in self.step_downs and handover.needs_response(node_id):
+                continue
             for name, each in self._of_group(group):
                 others = [other.copies.of(name) for other in self.reports.reachable()]
                 slots = each.not_awaited(report.copies.of(name), others, slots)

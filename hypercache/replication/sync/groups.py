@@ -157,6 +157,10 @@ class SyncGroups:
         has_them = self._failover.has_received(node_id, position)
         return None if has_them is False and self.waiting_of(name) is not None else has_them
 
+    def unfinished(self, successor: int) -> set[int]:
+        """Return `Handover.unfinished` of all groups."""
+        return {source for group in self._all() for source in group.handover.unfinished(successor)}
+
     @property
     def taken(self) -> int:
         """Number of slots taken over from other nodes."""

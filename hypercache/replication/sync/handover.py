@@ -7,7 +7,8 @@ That suffices for a slot already synced with the old primary (`CatchUp`), which 
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
 The response names the other replicas that may lack the old primary's last writes. This node sends them those writes before its own,
-because its transactions build on them (`Failover.pass_on`).
+because its transactions build on them (`Failover.pass_on`). If the old primary lost the slots before it had taken them over, the
+response also names the nodes that it was waiting for, and this node waits for them in its place.
 
 The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead. A node that is cut off from the
 majority cannot have a silent replica marked down, so it does not wait in the stores that both sides of a partition serve.
@@ -38,7 +39,7 @@ from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
-from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in
+from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in, unfinished_in
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, flags_of, slots_in
 from hypercache.wire import Extension, More
@@ -122,6 +123,9 @@ class Handover:
         self._reclaimed = 0
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
         self._followed = NO_NODE
+        # By old primary: the slots that this node has lost while they waited for it, and those for which a later one has named it.
+        self._unfinished: dict[int, int] = {}
+        self._named: dict[int, int] = {}
         ring.changed.subscribe(self._ring_changed)
 
     @property
@@ -137,6 +141,15 @@ class Handover:
     def by_source(self) -> dict[int, int]:
         """Return the slots that wait for each node."""
         return dict(self._by_source)
+
+    def unfinished(self, successor: int) -> set[int]:
+        """Return the nodes that this node was still waiting for when it lost slots that a member has now."""
+        return {source for source, slots in self._unfinished.items() if slots & self._ring.view.served_by((successor,))}
+
+    def needs_response(self, source: int) -> bool:
+        """Return True if an old primary that has stepped down may yet name nodes to wait for."""
+        view = self._ring.view
+        return view.own_id in view.live and source not in self._lagging and not self._failover.has_stepped_back(source)
 
     def excuse(self, source: int, slots: int) -> None:
         """Stop waiting for a node in some slots, because it has no write there that counts."""
@@ -201,6 +214,9 @@ class Handover:
             added[source] = added.get(source, 0) | owned & view.of(self._store).served_by((source,))
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
+        lost = {source: (self._unfinished.get(source, 0) | before.get(source, 0)) & ~owned for source in up}
+        self._unfinished = {source: slots for source, slots in lost.items() if slots}
+        self._named = {source: slots & ~(gained | added.get(source, 0)) for source, slots in self._named.items() if source in up}
         if self._by_source != before or new.unsharded != old.unsharded:
             self._refresh()
         for source in sorted(sources):
@@ -246,6 +262,8 @@ class Handover:
             self._schedule_retry(source)
             return
         self._lagging[source] = lagging_in(response) if isinstance(response, HandoverLagResponse) else {}
+        if isinstance(response, HandoverLagResponse):
+            self._await_named(unfinished_in(response), slots & self._by_source.get(source, 0))
         is_followed = source == self._followed and self._failover.has_complete_units(source)
         has_sent_all = response.told and not self._failover.has_restarted(source)
         if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
@@ -253,7 +271,25 @@ class Handover:
         elif has_sent_all:
             self._settle(source, slots & self._reclaimed)
             self.taken += self._complete(source, slots & self._catching_up.slots_synced_with(source))
+            if source in self._named and self._failover.has_complete_units(source):
+                self._complete(source, slots & self._named[source])
+        if source in self._by_source and source not in self._ring.view.live:
+            # It may be excused now (`needs_response`).
+            self.changed()
         self._compare(source)
+
+    def _await_named(self, sources: set[int], slots: int) -> None:
+        """Make slots that wait for their old primary also wait for the nodes that it has named, once for each node.
+
+        This node was a replica when those were the primaries, so it lacks only the changes that are queued for it.
+        """
+        view = self._ring.view
+        others = (view.live | view.syncing) - {view.own_id, *self._failover.failed} if view.own_id in view.live else set()
+        for source in sorted(sources & others):
+            awaited, named = self._by_source.get(source, 0), self._named.get(source, 0)
+            if added := slots & ~(awaited | named):
+                self._by_source[source], self._named[source] = awaited | added, named | added
+                self._begin(source)
 
     def _compare(self, source: int) -> None:
         """Sync the next batch of slots that were not already synced with the old primary."""

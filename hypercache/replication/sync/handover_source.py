@@ -15,6 +15,8 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, HandoverLagResponse, HandoverResponse
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
@@ -30,6 +32,7 @@ STILL_SENDING: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "large changes ar
 """The new primary must ask again, and must not serve the slots meanwhile. A comparison would only send the changes twice."""
 
 _LAGGING: Final = struct.Struct(">QQ")
+_NODE: Final = struct.Struct(">Q")
 
 
 def lagging_in(response: HandoverLagResponse) -> dict[int, int]:
@@ -38,10 +41,25 @@ def lagging_in(response: HandoverLagResponse) -> dict[int, int]:
     return dict(_LAGGING.iter_unpack(data[: len(data) - len(data) % _LAGGING.size]))
 
 
-class HandoverSource:
-    """Handles HandoverRequest and HandoverLagRequest."""
+def unfinished_in(response: HandoverLagResponse) -> set[int]:
+    """Return the node ids in `HandoverLagResponse.unfinished`."""
+    data = response.unfinished
+    return {node_id for (node_id,) in _NODE.iter_unpack(data[: len(data) - len(data) % _NODE.size])}
 
-    def __init__(self, ring: Ring, changes: Changes, anti_entropy: AntiEntropy, *, clock: IReactorTime) -> None:
+
+class HandoverSource:
+    """Handles HandoverRequest and HandoverLagRequest. ``unfinished`` is `SyncGroups.unfinished`."""
+
+    def __init__(
+        self,
+        ring: Ring,
+        changes: Changes,
+        anti_entropy: AntiEntropy,
+        *,
+        clock: IReactorTime,
+        unfinished: Callable[[int], set[int]] = lambda node_id: set(),
+    ) -> None:
+        self._unfinished = unfinished
         self._ring = ring
         self._changes = changes
         self._anti_entropy = anti_entropy
@@ -113,9 +131,9 @@ class HandoverSource:
         def respond() -> None:
             found: Message = outcome() or self._overdue(node_id)
             if isinstance(found, HandoverResponse):
-                found = HandoverLagResponse(
-                    found.told, b"".join(self._lag(each, acks[each]) for each in sorted(acks.keys() - {node_id}))
-                )
+                unfinished = b"".join(map(_NODE.pack, sorted(self._unfinished(node_id))))
+                lagging = b"".join(self._lag(each, acks[each]) for each in sorted(acks.keys() - {node_id}))
+                found = HandoverLagResponse(found.told, unfinished, lagging)
             response.callback(found)
 
         replicator.progress.wait(is_decided, respond, _DRAIN_SECONDS)

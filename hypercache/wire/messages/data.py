@@ -373,9 +373,10 @@ class HandoverLagRequest(Message, frozen=True, gc=False):
 
 
 class HandoverLagResponse(Message, frozen=True, gc=False):
-    """Like HandoverResponse, with the other members in sync that may lack changes: node id and acknowledged position, u64 each."""
+    """Like HandoverResponse, with ids of earlier primaries to wait for, and each lagging member's id and position; u64 each."""
 
     TYPE = 0x56
-    PARTS = (flag("told"), rest("lagging"))
+    PARTS = (flag("told"), length("unfinished", 2), blob("unfinished"), rest("lagging"))
     told: bool
-    lagging: bytes  # a position is 0 if it is unknown
+    unfinished: bytes  # the members that the sender was still waiting for when it lost the slots
+    lagging: bytes  # the other members in sync that may lack changes; an acknowledged position is 0 if it is unknown

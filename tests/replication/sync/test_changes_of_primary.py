@@ -6,10 +6,10 @@ from unittest.mock import patch
 
 import pytest
 
-from hypercache.cluster_state.commands import MemberLevel, SetMemberState
+from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWeight
 from hypercache.cluster_state.state import MemberState
 from hypercache.replication.sync.failover import Failover, Outcome
-from hypercache.slots import slot_of
+from hypercache.slots import flags_of, slot_of
 from tests.replication.sync.bank import Bank, both
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.medium]
@@ -120,3 +120,83 @@ def test_the_successor_of_a_node_that_never_took_over_waits_until_the_old_primar
         bank.run(0.01)
         assert len(bank.serving()) <= 1
     bank.wait(lambda: bank.serving() == [bank.third])
+
+
+def primary_at(bank, number):
+    return bank.node(number).sharding.ring.committed.of("default").primaries[slot_of(bank.accounts[0].encode())]
+
+
+def stop_gracefully(bank, number):
+    bank.world.machines[number].stop()
+
+
+def drain(bank, number):
+    bank.world.log.append(SetWeight(number, 0))
+
+
+@both
+@pytest.mark.parametrize(
+    ("first_move", "second_move", "delay"),
+    [
+        (step_down, stop_gracefully, "both replicas"),
+        (step_down, stop_gracefully, "last replica"),
+        (step_down, stop_gracefully, "slow links"),
+        (drain, stop_gracefully, "both replicas"),
+        # A plan does not end before then, because the second node refuses its comparisons.
+        (drain, drain, "both replicas"),
+    ],
+)
+def test_a_new_primary_waits_for_a_handover_that_its_predecessor_has_not_finished(sharding, first_move, second_move, delay):
+    bank = Bank(sharding, "replication.repair_interval=60")
+    lead_from(bank, bank.third)
+    old = replication(bank, bank.first).replicator
+    window = old.feeds[bank.third].window.max_count
+    if first_move is drain:
+        drain(bank, bank.first)
+        bank.wait(lambda: old.ring.committed.pending, step=0.0005)
+    # The old primary learns of the change late, and accepts one more transfer.
+    bank.world.log.lagging.add(bank.first)
+    if first_move is step_down:
+        step_down(bank, bank.first)
+    bank.wait(lambda: primary_at(bank, bank.third) == bank.second)
+    if delay == "slow links":
+        bank.slow_down(0.3, [bank.first], [bank.second, bank.third])
+    else:
+        bank.stall(*bank.replicas[1 if delay == "both replicas" else 2 :])
+    bank.transfer(bank.first, 0, 1, 30)
+    second_move(bank, bank.second)
+    bank.run(0.05)
+    read, write = bank.send(bank.third, "GET", bank.accounts[0]), bank.send(bank.third, "INCR", bank.accounts[1])
+    bank.run(0.1)
+    bank.world.log.lagging.clear()
+    bank.run(0.1)
+    for feed in old.feeds.values():
+        feed.window.max_count = window
+    old.poke()
+    assert [bank.wait_reply(read), bank.wait_reply(write)] == [b"70", 131]
+    bank.wait(lambda: primary_at(bank, bank.third) == bank.third)
+    bank.wait(lambda: second_move is drain or bank.second not in bank.running())
+    assert bank.ask(bank.third, "MGET", *bank.accounts) == [b"70", b"131", b"100"]
+    assert replication(bank, bank.third).groups.given_up == 0
+
+
+@both
+@pytest.mark.parametrize("has_taken_over", [True, False])
+def test_an_earlier_primary_gets_a_request_only_if_its_handover_is_unfinished_and_is_not_compared(sharding, has_taken_over):
+    bank = Bank(sharding)
+    lead_from(bank, bank.third)
+    log, third = bank.world.log, replication(bank, bank.third)
+    handover = third.groups.of("default").handover
+    if not has_taken_over:
+        log.lagging.add(bank.first)
+    step_down(bank, bank.first)
+    bank.run(0.5)
+    slot = flags_of([slot_of(bank.accounts[0].encode())])
+    log.lagging.add(bank.first)
+    step_down(bank, bank.second)
+    bank.run(0.5)
+    assert bool(handover.by_source().get(bank.first, 0) & slot) != has_taken_over
+    with patch.object(third.anti_entropy, "sync", wraps=third.anti_entropy.sync) as sync:
+        log.lagging.clear()
+        bank.wait(lambda: not handover.waiting, seconds=1)
+    assert not any(slot & flags_of(call.args[1]) for call in sync.call_args_list)
