@@ -62,6 +62,8 @@ def test_a_replica_gets_the_last_writes_of_the_old_primary_from_the_new_one(shar
     assert_reads_are_whole(bank, bank.third)
     assert replication(bank, bank.second).stats()["hypercache_unit_fallbacks"] == (not has_backlog)
     bank.world.log.lagging.clear()
+    # The replica refuses comparisons of the slots that it is taking over from the stalled node, which would block the others.
+    bank.kill(bank.first)
     bank.wait(lambda: bank.balances(bank.third) == [70, 125, 105], seconds=2)
 
 
