@@ -935,11 +935,14 @@ cdef class Engine:
     cdef inline bint execute(self, Request* request, OutputBuffer* out) except -1:
         """Run a compiled command. Return False, with nothing changed, to fall back to Python."""
         cdef size_t before = out.size + self.large_bytes
-        cdef int64_t began = monotonic_ns() if self.core.slow_ns < TIMED_MAX_NS else 0
+        cdef bint is_exact = self.core.slow_ns < TIMED_MAX_NS
+        cdef int64_t began = monotonic_ns() if is_exact else 0 if request.op == GET or request.op == SET else coarse_ns()
         if not (dispatch_with_events(self, request, out) if self.table.event_classes else dispatch_with_ttl(self, request, out)):
             return False
-        if began:
+        if is_exact:
             self.note_if_slow(request, monotonic_ns() - began)
+        elif began and coarse_ns() != began:
+            self.note_if_slow(request, least_ns_since(began))
         self.note_if_large(request, out.size + self.large_bytes - before)
         return True
 

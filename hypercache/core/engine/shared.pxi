@@ -11,7 +11,7 @@ cdef enum:
     FALLBACK_MAX_COUNT = 4096
     SPARE_MAX_BYTES = 1 << 22
     DURATIONS_COUNT = 20
-    # With a slow log threshold below this, each compiled command is timed.
+    # With a slow log threshold below this, each compiled command is timed exactly. Otherwise the kernel's tick suffices.
     TIMED_MAX_NS = 1000000
     # Bits of `SharedState.write_marks`.
     MAY_WRITE = 1

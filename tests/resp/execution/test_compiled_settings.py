@@ -285,6 +285,15 @@ def test_slow_log_with_a_low_threshold_has_compiled_commands() -> None:
     assert b"lrange" in client.run("slowlog", "get", 1)
 
 
+@pytest.mark.medium
+def test_slow_log_with_a_high_threshold_has_long_compiled_commands() -> None:
+    client = EngineClient()
+    client.run("zadd", "z", *range(200_000))
+    client.server.monitor.slow.threshold = 1000
+    assert python_commands(client, "zunionstore u 20 " + "z " * 19 + "z") == []
+    assert b"zunionstore" in client.run("slowlog", "get", 1)
+
+
 def test_events_reach_a_subscribed_writer_before_its_reply() -> None:
     replies = []
     for client in (PythonClient(), EngineClient()):
