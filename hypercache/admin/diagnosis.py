@@ -69,14 +69,12 @@ def _pauses(name: str, pause: dict[str, Any] | None) -> Iterator[Reason]:
     if pause is None or pause["ms"] < DOCTOR_PAUSE_MS:
         return
     text = "{name} paused for {ms:,} ms in {event}, {age_seconds} s ago, with {cpu_ms:,} ms of CPU time".format(name=name, **pause)
+    advice = []
     if 2 * pause["cpu_ms"] < pause["ms"]:
-        yield (
-            NOTICE,
-            text,
-            "it was mostly waiting: check the machine's load, CPU limit, swapping and disk, and any blocking plug-in",
-        )
-    else:
-        yield NOTICE, text, 'see "Pauses" in docs/guide/operating.md, and SLOWLOG GET for commands'
+        advice.append("it was mostly waiting: check the machine's load, CPU limit, swapping and disk, and any blocking plug-in")
+    if not advice or pause["cpu_ms"] >= DOCTOR_PAUSE_MS:
+        advice.append('see "Pauses" in docs/guide/operating.md, and SLOWLOG GET for commands')
+    yield NOTICE, text, "; ".join(advice)
 
 
 def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator[Reason]:

@@ -41,6 +41,14 @@ def test_long_pause_is_told_from_a_starved_machine(ms, cpu_ms, advice):
     assert {each[:2] for each in found} <= {("notice", f"n3 paused for 100 ms in snapshot, 7 s ago, with {cpu_ms} ms of CPU time")}
 
 
+def test_long_work_on_a_starved_machine_gets_both_pieces_of_advice():
+    paused = member(3)
+    paused["report"]["longest_pause"] = {"event": "command", "ms": 4000, "cpu_ms": 1000, "age_seconds": 7}
+    [(_, _, advice)] = diagnose({"members": [member(1), member(2), paused], "replicas": 3})
+    assert "mostly waiting" in advice
+    assert "SLOWLOG GET" in advice
+
+
 def test_sound_cluster_has_no_findings():
     assert findings(member(1), member(2), member(3, limits={"max_clients": 100})) == []
 
