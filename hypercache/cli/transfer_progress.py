@@ -66,7 +66,8 @@ class Display:
         line += _time_left(total - done, (done - first_done) / (now - began))
         self._draw(line, done, total)
         if self.bar.disable and not self._as_json:
-            click.echo(line + (f", {100 * done // total} % done" if total else ""), err=True)
+            # The total is an estimate, which writes during the transfer can exceed.
+            click.echo(line + (f", {100 * done // total} % done" if total and done <= total else ""), err=True)
 
     def lag(self, lag: int, stale: int, offset: int) -> None:
         """Show the replication lag, the rate, and the time left until the lag is 0."""
