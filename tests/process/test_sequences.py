@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import wait_until
 from tests.resp.exchange import SocketClient
-from tests.resp.sequences import encoded, pipeline, shown
+from tests.resp.sequences import Sent, encoded, pipeline, shown
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,6 +56,9 @@ def compare(ours: SocketClient, theirs: SocketClient, rng: random.Random, nodes:
             client.run("hello", 2 + number % 2)
         for _ in range(PIPELINES_COUNT):
             sent = pipeline(rng, b"{%d}" % number)
+            if level == "raft":
+                # A number with 4,933 digits would exceed the limit of LCS in such a store.
+                sent = [Sent([b"1e300" if arg == b"1e4932" else arg for arg in each.args], each.ordered) for each in sent]
             for client in (ours, theirs):
                 client.socket.sendall(encoded(sent))
             answers = [[client.reply() for _ in sent] for client in (ours, theirs)]
