@@ -19,6 +19,7 @@ NAMES = (
     "deployments",
     "safe_writes",
     "failover",
+    "false_failovers",
     "blocked",
     "pauses",
     "peers",
@@ -64,7 +65,7 @@ _MODULES = {"json": "json_documents"}
     type=click.IntRange(1),
     help="Rounds per median.  "
     "[default: 5; commands, deployments, external_replicas, restart, safe_writes, standby, transfer, workers 3; eviction 15; "
-    "failover, fragmentation, pauses, --quick 1]",
+    "failover, false_failovers, fragmentation, pauses, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -79,7 +80,7 @@ _MODULES = {"json": "json_documents"}
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="The length of one run (commands, deployments, safe_writes, consensus).",
+    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers).",
 )
 @click.option(
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
@@ -119,6 +120,7 @@ def main(
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "failover": {"only": selection["only"]},
+        "false_failovers": {"only": selection["only"], "seconds": seconds},
         "fragmentation": {"only": selection["only"]},
         "pauses": {"only": selection["only"], "size": size},
         "peers": selection,

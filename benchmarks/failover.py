@@ -80,11 +80,12 @@ def run(rounds: int, quick: bool, only: Sequence[str] = ()) -> list[Row]:
 class _Writer(threading.Thread):
     """Writes keys in turn, and repeats each write until it succeeds. ``connect`` is called again after each error."""
 
-    def __init__(self, connect: Callable[[], Any]) -> None:
+    def __init__(self, connect: Callable[[], Any], every_seconds: float) -> None:
         super().__init__(daemon=True)
         self.times: list[float] = []  # of the confirmations
         self.is_stopped = False
         self._connect = connect
+        self._every_seconds = every_seconds
 
     def run(self) -> None:
         """Write until `is_stopped`."""
@@ -99,12 +100,14 @@ class _Writer(threading.Thread):
             else:
                 self.times.append(time.monotonic())
                 key = next(keys)
-            time.sleep(_WRITE_EVERY_SECONDS)
+            time.sleep(self._every_seconds)
 
 
-def _longest_pauses(connects: Sequence[Callable[[], Any]], fail: Callable[[], None]) -> list[float]:
+def longest_pauses(
+    connects: Sequence[Callable[[], Any]], fail: Callable[[], None], every_seconds: float = _WRITE_EVERY_SECONDS
+) -> list[float]:
     """Return each client's longest time without a confirmed write, from before a fault until it has written all keys again."""
-    writers = [_Writer(each) for each in connects]
+    writers = [_Writer(each, every_seconds) for each in connects]
 
     def write_all_keys() -> None:
         counts = [len(each.times) + 2 * len(_KEYS) for each in writers]
@@ -141,11 +144,23 @@ def _fill(client: Any, size: int) -> None:
 # HyperCache
 
 
+def create_stores(client: Any) -> None:
+    """Create `STORES`."""
+    for name, options in STORES.items():
+        client.execute_command("HYPERCACHE.STORE", "CREATE", name, *options.split())
+
+
+def connect(setup: Setup, node: Server, store: str) -> Any:
+    """Return a client of a store that does not retry."""
+    client = _client(setup, node.port, _NODE_TIMEOUT_SECONDS)
+    client.execute_command("SELECT", store)
+    return client
+
+
 def _our_rows(setup: Setup, directory: Path, faults: list[str], size: int, victims: list[int]) -> Iterator[Row]:
     with cluster(setup.nodes, *node_settings(setup, directory)) as nodes:
         client = setup.client(nodes.nodes[0])
-        for name, options in STORES.items():
-            client.execute_command("HYPERCACHE.STORE", "CREATE", name, *options.split())
+        create_stores(client)
         _fill(client, size)
         for fault in faults:
             number, targets = FAULTS[fault]
@@ -159,17 +174,11 @@ def _our_rows(setup: Setup, directory: Path, faults: list[str], size: int, victi
 
 def _fail_node(setup: Setup, nodes: Cluster, victim: Server, number: int) -> dict[str, float]:
     """Send a node a signal, and return the longest pause of each store. Then bring the node back."""
-
-    def connect(node: Server, store: str) -> Any:
-        client = _client(setup, node.port, _NODE_TIMEOUT_SECONDS)
-        client.execute_command("SELECT", store)
-        return client
-
     wait_for(lambda: all(nodes.page(each, "/health/ready") for each in nodes.nodes), "a node")
     nodes.settle(setup.nodes)
     time.sleep(_SETTLE_SECONDS)
     pairs = [(node, store) for node in nodes.nodes if node is not victim for store in STORES]
-    found = _longest_pauses([partial(connect, *pair) for pair in pairs], partial(os.kill, victim.pid, number))
+    found = longest_pauses([partial(connect, setup, *pair) for pair in pairs], partial(os.kill, victim.pid, number))
     if number == signal.SIGSTOP:
         os.kill(victim.pid, signal.SIGCONT)
     else:
@@ -226,4 +235,4 @@ def _fail_primary(setup: Setup, primary: Server, monitor: Any, number: int) -> f
             wait_for(lambda: port() != primary.port, "the failover")
         os.kill(primary.pid, number)
 
-    return _longest_pauses([lambda: _client(setup, port(), _PEER_TIMEOUT_SECONDS)], fail)[0]
+    return longest_pauses([lambda: _client(setup, port(), _PEER_TIMEOUT_SECONDS)], fail)[0]
