@@ -15,6 +15,7 @@ _ZIPLIST_HEAD_BYTES: Final = 10
 _COUNT_MAX: Final = 0xFFFF
 _ZIPMAP_COUNT_MAX: Final = 254
 _END: Final = 0xFF
+_SMALL_NUMBERS: Final = [b"%d" % number for number in range(128)]
 _CACHED_COUNT: Final = 1024
 """How many encoded integers and string sizes are cached. A stream repeats few of them, so that it is encoded 3 times as fast."""
 _PADDED_SIZES: Final = frozenset((1 << bits) - 1 for bits in (14, 21, 28))
@@ -119,9 +120,9 @@ def read_listpack(data: bytes) -> list[bytes]:
         begin, code = pos, data[pos]
         pos += 1
         if code < 0x80:
-            found.append(b"%d" % code)
+            found.append(_SMALL_NUMBERS[code])
         elif code < 0xC0:
-            found.append(_text(data, pos, code & 63))
+            found.append(data[pos : pos + (code & 63)])  # if it is cut short, the end is missing too
             pos += code & 63
         elif code < 0xE0:
             number = (code & 31) << 8 | _text(data, pos, 1)[0]
@@ -142,7 +143,7 @@ def read_listpack(data: bytes) -> list[bytes]:
         else:
             raise PackedError(f"{code:#x} begins no element of a listpack")
         size = pos - begin
-        pos += len(_backlen(size)) + (size in _PADDED_SIZES and data[pos : pos + 1] == b"\0")
+        pos += 1 if size < 128 else len(_backlen(size)) + (size in _PADDED_SIZES and data[pos : pos + 1] == b"\0")
         if pos >= len(data):
             raise PackedError("a listpack has no end")
     return _counted(found, _LISTPACK_HEAD.unpack_from(data)[1])

@@ -439,15 +439,13 @@ def _quicklist(reader: Reader, *, second: bool) -> List:
 def _stream(reader: Reader, version: int) -> Stream:
     """Read a stream. Each of the five versions adds fields to the previous one."""
     value = Stream()
-    rows: list[tuple[Id, tuple[bytes, ...]]] = []
     nodes: list[Node] = []
     for _ in range(reader.length()):
         first: Id = _ID.unpack(reader.string())
         entries = list(_entries(first, read_listpack(reader.string()), reader.id_mask))
-        rows += entries
         if entries:
             ids, content = [entry for entry, _ in entries], [row for _, row in entries]
-            nodes.append(Node(ids, content, len(ids), sum([sum(map(len, row)) for row in content])))
+            nodes.append(Node(ids, content, len(ids), sum(map(len, chain.from_iterable(content)))))
     value.fill(nodes)
     count = reader.length()
     if count != len(value):
@@ -508,13 +506,15 @@ def _new(name: _Name, existing: Container[_Name]) -> _Name:
 def _entries(first: Id, elements: list[bytes], mask: int) -> Iterable[tuple[Id, tuple[bytes, ...]]]:
     count = int(elements[2])
     fields = elements[3 : 3 + count]
+    template = [each for field in fields for each in (field, b"")]
     pos = 4 + count
     while pos < len(elements):
         flags = int(elements[pos])
         entry = (first[0] + int(elements[pos + 1])) & mask, (first[1] + int(elements[pos + 2])) & mask
         pos += 3
         if flags & 2:
-            row = tuple(chain.from_iterable(zip(fields, elements[pos : pos + count], strict=True)))
+            template[1::2] = elements[pos : pos + count]
+            row = tuple(template)
             pos += count
         else:
             size = 2 * int(elements[pos])
