@@ -149,7 +149,7 @@ class Table:
         self.tombstones: Any = None
         self.alone = self.direct = self.guarded = self.logged = self.readable = self.notifies = self.backed = self.importing = False
         # Whether removing a field of a hash with field TTLs must keep the order of the others. The compiled class for those hashes
-        # does not. A Raft store requires it: the order determines the digests in its log, which every release must compute alike.
+        # does not. A Raft store requires it: the order determines the digests in its log, which must be equal in all releases.
         self.keeps_field_order = False
         self.source_needs = self.refresh_window_ms = self.event_classes = self.ttl_ms = self.overhead = 0
         self.origin: Any = None

@@ -146,8 +146,8 @@ class MajorityFence:
         elif self._reading is None:
             reading = self._reading = self._group.read()
             reading.addCallbacks(self._confirmed, self._failed, (reading,), {}, (reading,), {})
-        patience = self._grace_period() + (0.0 if now > self._contact_until else self._silence)
-        if now >= serving.since(MAJORITY_LATE) + patience:
+        wait_seconds = self._grace_period() + (0.0 if now > self._contact_until else self._silence)
+        if now >= serving.since(MAJORITY_LATE) + wait_seconds:
             self._refuse()
 
     def hold(self) -> None:

@@ -261,11 +261,12 @@ class Handover:
                 self._timeouts[source].reset(HANDOVER_MAX_SECONDS)
             self._schedule_retry(source)
             return
-        self._lagging[source] = lagging_in(response) if isinstance(response, HandoverLagResponse) else {}
-        if isinstance(response, HandoverLagResponse):
-            self._await_named(unfinished_in(response), slots & self._by_source.get(source, 0))
+        if isinstance(response, HandoverResponse):
+            response = HandoverLagResponse(response.told, b"", b"")
+        self._lagging[source] = lagging_in(response)
+        self._await_named(unfinished_in(response), slots & self._by_source.get(source, 0))
         is_followed = source == self._followed and self._failover.has_complete_units(source)
-        has_sent_all = response.told and not self._failover.has_restarted(source)
+        has_sent_all = response.has_sent_all and not self._failover.has_restarted(source)
         if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
             self.taken += self._complete(source, slots)
         elif has_sent_all:

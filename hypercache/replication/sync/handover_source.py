@@ -73,7 +73,9 @@ class HandoverSource:
     def respond(self, node_id: int, version: int) -> Deferred[Message]:
         """Like `respond_with_lag`, for a HandoverRequest."""
         response = self.respond_with_lag(node_id, version)
-        return response.addCallback(lambda found: HandoverResponse(found.told) if isinstance(found, HandoverLagResponse) else found)
+        return response.addCallback(
+            lambda found: HandoverResponse(found.has_sent_all) if isinstance(found, HandoverLagResponse) else found
+        )
 
     def respond_with_lag(self, node_id: int, version: int) -> Deferred[Message]:
         """Respond once the member has been sent all writes that this node accepted.

@@ -376,7 +376,7 @@ class HandoverLagResponse(Message, frozen=True, gc=False):
     """Like HandoverResponse, with ids of earlier primaries to wait for, and each lagging member's id and position; u64 each."""
 
     TYPE = 0x56
-    PARTS = (flag("told"), length("unfinished", 2), blob("unfinished"), rest("lagging"))
-    told: bool
+    PARTS = (flag("has_sent_all"), length("unfinished", 2), blob("unfinished"), rest("lagging"))
+    has_sent_all: bool  # as `HandoverResponse.told`
     unfinished: bytes  # the members that the sender was still waiting for when it lost the slots
     lagging: bytes  # the other members in sync that may lack changes; an acknowledged position is 0 if it is unknown
