@@ -152,6 +152,26 @@ def test_a_failover_that_needs_the_vote_of_a_sick_node_says_so(net: Network, fau
     assert_serve(nodes, keys)
 
 
+@pytest.mark.parametrize("fault", ["full", "hung"])
+@pytest.mark.parametrize("absence", ["kill", "cut"])
+def test_a_voter_that_returns_restores_the_majority_beside_a_sick_node(net: Network, fault: str, absence: str) -> None:
+    nodes, keys = start(net)
+    assert ask(nodes[0], "default", "HYPERCACHE.STORE", "SET", "async", "SHARDING", "off") == b"OK"
+    break_disk(nodes[1], fault, "raft")
+    write_for(4, nodes[0], keys)
+    if absence == "kill":
+        nodes[2].kill()
+    for other in nodes[:2] if absence == "cut" else ():
+        net.cut(nodes[2], other)
+    write_for(10, nodes[0], keys)
+    if absence == "kill":
+        nodes[2] = net.node(3, join=(nodes[0],))
+    net.heal()
+    net.until(lambda: not not_ready(nodes[2]), 20)
+    net.run(5)
+    assert_serve(nodes, keys, ("async", "raft"))
+
+
 def test_one_long_fsync_on_all_voters_fails_no_write(net: Network) -> None:
     (node,), _ = start(net, 1, levels=("raft",))
     break_disk(node, "hung", "raft")
