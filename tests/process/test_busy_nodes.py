@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 import struct
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import count, product
@@ -152,6 +154,34 @@ def test_a_node_that_hangs_is_replaced_and_does_not_reply_ok(
     with pytest.raises(redis.ConnectionError):
         run(primary, ("SET", key, "before"), ("DEBUG", "SLEEP", 9), ("SET", key, "after"))
     assert failovers(cluster) == 1
+
+
+def mount_own_disk(image: Path, directory: Path, stack: ExitStack) -> None:
+    directory.mkdir(parents=True)
+    for command in (["truncate", "--size=1G", image], ["mkfs.ext4", "-q", image], ["mount", "-o", "loop", image, directory]):
+        if not shutil.which(command[0]) or subprocess.run(command, capture_output=True, check=False).returncode:
+            pytest.skip(f"a disk image cannot be mounted without root and loop devices: {command[0]} has failed")
+    stack.callback(subprocess.run, ["umount", "--lazy", directory], check=True)
+
+
+def test_a_node_that_a_frozen_disk_blocks_is_not_busy_and_names_the_file(tmp_path: Path, stack: ExitStack) -> None:
+    disk = tmp_path / "node3" / "data"
+    mount_own_disk(tmp_path / "image", disk, stack)
+    settings = ("cluster.busy_timeout=3600", "cluster.sharding=on", "persistence.mode=log", "resp_cluster.listen=0")
+    cluster = stack.enter_context(ProcessCluster(tmp_path))
+    other, _, primary = (cluster.add(*settings) for _ in range(3))
+    wait_until(lambda: len(set(primaries_known_to(other).values())) == 3)
+    key = key_of(primary, "disk")
+    subprocess.run(["fsfreeze", "--freeze", disk], check=True)
+    try:
+        assert run(other, ("SET", key_of(other, "replicated"), "v")) == [True]
+        wait_until(lambda: f"the disk of {disk}/" in primary.log.read_text())
+        wait_until(lambda: failovers(cluster))
+        assert run(other, ("SET", key, "kept")) == [True]
+    finally:
+        subprocess.run(["fsfreeze", "--unfreeze", disk], check=True)
+    wait_until(lambda: len(set(primaries_known_to(other).values())) == 3)
+    assert run(primary, ("GET", key)) == [b"kept"]
 
 
 @pytest.mark.parametrize("work", ["command", "script"])

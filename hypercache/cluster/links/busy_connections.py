@@ -2,7 +2,8 @@
 
 The node that dialled a direct link opens a second connection, the *busy connection*, which carries only Busy frames. A cache node
 encodes these in advance, through all layers and TLS. A thread sends them while the reactor is late. Only the reactor refills the
-queues, so a node that hangs falls silent after ``timeout``. A kill, a freeze or a partition silences it at once.
+queues, so a node that hangs falls silent after ``timeout``. A kill, a freeze or a partition silences it at once. A disk that
+blocks the reactor does so within a second.
 
 Long work that lets the reactor run, such as a script, is reported on the links themselves.
 """
@@ -26,6 +27,7 @@ from hypercache.interfaces import IMessageHandler
 from hypercache.limits import BUSY_INTERVAL_SECONDS, BUSY_RECENT_SECONDS, EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, STALL_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.busy_sender import busy_sender
+from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.reactor.direct_send import socket_under
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -45,6 +47,8 @@ if TYPE_CHECKING:
 _log = Logger()
 _FEATURE_LEVEL: Final = 4
 """Earlier releases do not know Busy."""
+
+_NEVER_SECONDS: Final = 1e6
 
 
 class _Connection(NamedTuple):
@@ -100,6 +104,8 @@ class BusyConnections:
             self._sender = busy_sender(self._interval)
             self._thread = threading.Thread(target=self._sender.run, name="hypercache-busy", daemon=True)
             self._thread.start()
+            if (monitor := loop_monitor_of(self._clock)) is not None:
+                monitor.blocked.subscribe(self._fall_silent)
         self._ticked_at = self._clock.seconds()
         self._ticks.start(EXPIRY_TICK_SECONDS)
 
@@ -142,6 +148,11 @@ class BusyConnections:
             self.refill()
             # An idle node may have been silent for a heartbeat interval already, so it has less time to spare.
             self._sender.arm(EXPIRY_TICK_SECONDS + (REST_TICK_SECONDS if self._idle_detector.is_on else self._interval))
+
+    def _fall_silent(self) -> None:
+        """Send nothing until the next tick. Another thread calls this."""
+        if (sender := self._sender) is not None:
+            sender.arm(_NEVER_SECONDS)
 
     def report_work(self) -> None:
         """Tell the members on their links that this node has long work that they may be waiting for. Call it while that lasts."""

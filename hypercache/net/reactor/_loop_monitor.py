@@ -14,9 +14,11 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from twisted.logger import Logger
 
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_PAUSE_KEPT_SECONDS, LOOP_PAUSE_SECONDS
+from hypercache.net.reactor._blocked_thread import BlockedThread
 from hypercache.net.reactor._cycle_clock import cycle_clock
 from hypercache.net.reactor._gc_marker import mark_collection
 from hypercache.net.reactor._work_names import SUSPENDED, UNNAMED, work_name
@@ -24,6 +26,8 @@ from hypercache.resp.stats.histogram import Durations
 
 if TYPE_CHECKING:
     from collections.abc import Collection
+
+_log = Logger()
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -45,10 +49,16 @@ class _Totals(msgspec.Struct):
 
 
 class LoopMonitor:
-    """The statistics of an event loop (`hypercache.resp.contracts.LoopStats`). The loop marks its cycles on `clock`."""
+    """The statistics of an event loop (`hypercache.resp.contracts.LoopStats`). The loop marks its cycles on `clock`.
+
+    Attributes:
+        paused: called after each pause.
+        blocked: called in the sampling thread when the loop has begun to wait for a disk that does not respond.
+    """
 
     def __init__(self) -> None:
         self.paused: Listeners[[Pause]] = Listeners()
+        self.blocked: Listeners[[]] = Listeners()
         self.clock = cycle_clock(int(LOOP_PAUSE_SECONDS * 1e9), self._on_pause)
         self._totals: dict[str, _Totals] = {}
         # The pauses that no later one has exceeded, so the first is the longest.
@@ -58,7 +68,7 @@ class LoopMonitor:
 
     def start(self, plugin_packages: Collection[str] = ()) -> None:
         """Begin to name and record pauses. Call it in the loop's thread, at most once."""
-        arguments = threading.get_ident(), plugin_packages
+        arguments = threading.get_ident(), BlockedThread(threading.get_native_id()), plugin_packages
         self._thread = threading.Thread(target=self._sample, args=arguments, name="hypercache-pauses", daemon=True)
         self._thread.start()
         gc.callbacks.insert(0, mark_collection)
@@ -98,10 +108,14 @@ class LoopMonitor:
         if seconds >= LOOP_PAUSE_SECONDS and self._thread is not None:
             self._record(Pause(SUSPENDED, seconds, 0.0, time.monotonic()))
 
-    def _sample(self, loop_thread: int, plugin_packages: Collection[str]) -> None:
+    def _sample(self, loop_thread: int, watched: BlockedThread, plugin_packages: Collection[str]) -> None:
         while self.clock.wait():
             if self.clock.began_ns:
                 self._samples.append((time.monotonic_ns(), work_name(sys._current_frames().get(loop_thread), plugin_packages)))
+                if watched.has_become_blocked(time.monotonic()):
+                    # This comes first, because the log may be on that disk.
+                    self.blocked()
+                    _log.error("the disk of {file} does not respond, and blocks this process", file=watched.file() or "a file")
 
     def _on_pause(self, took_ns: int, cpu_ns: int) -> None:
         if self._thread is None:

@@ -1,8 +1,11 @@
 """The event loop's cycles are timed, and its pauses are named by the work that causes them."""
 
+import ctypes
 import gc
 import importlib.util
+import os
 import sys
+import threading
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from hypercache.core import COMPILED
-from hypercache.net.reactor import _cycle_clock, _loop_monitor
+from hypercache.net.reactor import _blocked_thread, _cycle_clock, _loop_monitor
 from hypercache.net.reactor._loop_monitor import LoopMonitor
 from hypercache.net.reactor._work_names import WORK, work_name
 from tests.conftest import PATIENCE_SECONDS, wait_until
@@ -36,6 +39,31 @@ def hold(monitor, module, step, samples=3):
     monitor.clock.begin()
     exec("while is_due(): step()", names)
     monitor.clock.end()
+
+
+def sleep_uninterruptibly(fifo):
+    """Sleep as on a hung disk until a FIFO has a writer. The caller of posix_spawn does, while the child opens its files."""
+    libc, actions, pid = ctypes.CDLL(None), ctypes.create_string_buffer(256), ctypes.c_int()
+    libc.posix_spawn_file_actions_init(actions)
+    libc.posix_spawn_file_actions_addopen(actions, 0, bytes(fifo), os.O_RDONLY, 0)
+    assert not libc.posix_spawnp(ctypes.byref(pid), b"true", actions, None, (ctypes.c_char_p * 2)(b"true"), None)
+    os.waitpid(pid.value, 0)
+
+
+def test_only_an_uninterruptible_sleep_counts_as_blocked(monitor, monkeypatch, tmp_path, log_lines):
+    monkeypatch.setattr(_blocked_thread, "_CHECK_SECONDS", 0)
+    monkeypatch.setattr(_blocked_thread, "_BLOCKED_CHECKS", 2)
+    blocked, fifo = threading.Event(), tmp_path / "fifo"
+    monitor.blocked.subscribe(blocked.set)
+    hold(monitor, "greeter", lambda: time.sleep(0.05), samples=4)
+    assert not blocked.is_set()
+    os.mkfifo(fifo)
+    threading.Thread(target=lambda: (blocked.wait(PATIENCE_SECONDS), fifo.write_bytes(b""))).start()
+    monitor.clock.begin()
+    sleep_uninterruptibly(fifo)
+    monitor.clock.end()
+    assert blocked.is_set()
+    wait_until(lambda: any("does not respond, and blocks this process" in each for each in log_lines))
 
 
 def test_pause_has_the_name_of_its_work_and_its_cpu_time(monitor):
