@@ -60,6 +60,8 @@ class BranchNotices:
         self.link_up(new)
 
     def _on_notice(self, link: PeerLink, message: BranchEnded) -> None:
-        if self._seen.get(link.node_id, (0, 0)) < (link.boot, message.count):
+        boot, count = self._seen.get(link.node_id, (0, 0))
+        # A node that was admitted again may have a lower boot number.
+        if boot != link.boot or count < message.count:
             self._seen[link.node_id] = link.boot, message.count
             self.ended(link.node_id)

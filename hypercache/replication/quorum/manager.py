@@ -567,9 +567,9 @@ class QuorumStores(Sink):
                 store.primary.on_reconnect(node_id)
 
     def _record_boot(self, node_id: int, boot: int, *, is_admitted: bool = False) -> None:
-        """Record another node's boot number, and handle a restart. A node that is admitted again may count its boots from 1."""
+        """Record another node's boot number, and handle a restart. A node that is admitted again may reuse any boot number."""
         before = self._boots.get(node_id, 0)
-        if boot > before or (is_admitted and boot < before):
+        if boot > before or is_admitted:
             self._boots[node_id] = boot
             if before and node_id != self.own_id:
                 for store in self.stores.values():
