@@ -40,6 +40,9 @@ SHARED_SETTINGS: Final = (
 )
 """The settings that cache nodes report, because they should be the same on all of them. None is a secret."""
 
+_DERIVED_SETTINGS: Final = ("cluster.heartbeat", "replication.lease", "raft.heartbeat", "raft.election")
+"""Their defaults follow from ``cluster.failover_after``."""
+
 _DAY_SECONDS: Final = 86_400
 _PARTITION_RISK: Final = "that suits a cache, but a lock (SET NX) can get two owners, and a job can run twice"
 _ONE_PRIMARY_ADVICE: Final = "run HYPERCACHE.STORE SET <store> SHARDING off, or use a store of level quorum or raft"
@@ -144,7 +147,10 @@ def _remotes(cluster: dict[str, Any]) -> Iterator[Reason]:
 
 
 def _differing_settings(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
+    timeouts = {node["report"]["settings"].get("cluster.failover_after") for node in nodes} - {None}
     for setting in SHARED_SETTINGS:
+        if len(timeouts) > 1 and setting in _DERIVED_SETTINGS:
+            continue
         by_value: dict[str, list[str]] = {}
         for node in nodes:
             if setting in node["report"]["settings"]:

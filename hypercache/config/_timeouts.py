@@ -11,6 +11,9 @@ from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS
 _HEARTBEATS: Final = FAILOVER_AFTER_SECONDS / HEARTBEAT_INTERVAL_SECONDS
 """The fewest heartbeat intervals in ``cluster.failover_after``. A healthy link can be silent for almost two."""
 
+_LONGEST_SECONDS: Final = 60
+"""A longer ``cluster.failover_after`` is probably meant as milliseconds, unless the heartbeat requires it."""
+
 
 def derive_timeouts(sections: dict[str, dict[str, Any]]) -> None:
     """Add the derived values to the given ones, which are by section and key. Raises ConfigurationError for a conflict."""
@@ -21,6 +24,11 @@ def derive_timeouts(sections: dict[str, dict[str, Any]]) -> None:
         raise ConfigurationError(
             f"cluster.failover_after = {seconds:g} must be at least {_HEARTBEATS:g} times "
             f"cluster.heartbeat = {cluster['heartbeat']:g}: one late heartbeat must not cause a failover"
+        )
+    if seconds > max(_LONGEST_SECONDS, 2 * shortest):
+        raise ConfigurationError(
+            f"cluster.failover_after = {seconds:g} is in seconds, and must be at most {_LONGEST_SECONDS}; "
+            f'for milliseconds write "{seconds:g}ms"'
         )
 
     def scaled(default: float, longest: float) -> float:

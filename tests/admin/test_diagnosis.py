@@ -74,6 +74,11 @@ def test_each_problem_is_one_finding(changes, expected):
     assert finding.startswith(expected)
 
 
+def test_timeouts_that_follow_from_a_differing_one_are_not_listed():
+    nodes = [member(number, settings={"cluster.failover_after": number, "replication.lease": number}) for number in (1, 2, 3)]
+    assert findings(*nodes) == ["warning: cluster.failover_after differs: 1 on n1; 2 on n2; 3 on n3"]
+
+
 def test_unsharded_store_is_reported_if_it_leaves_nodes_unused():
     unsharded = [{"name": "default", "nodes": 3}]
     assert findings(*map(member, range(3)), unsharded=unsharded) == []

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.errors import LogDamagedError
-from tests.cluster.loaded import ALWAYS, LEVELS, ask, assert_serve, findings, not_ready, send, start, wait_ready
+from tests.cluster.loaded import ALWAYS, LEVELS, ask, assert_serve, findings, not_ready, send, start, wait_ready, write_for
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -73,6 +73,34 @@ def test_a_node_with_older_files_returns_without_them(net: Network, restored: st
     assert_has_returned(nodes, keys)
 
 
+@pytest.mark.parametrize("boots", [0, 2])
+@pytest.mark.parametrize("kept", ["nothing", "all but the Raft log"])
+def test_a_node_that_rejoins_with_a_used_boot_number_catches_up_and_replicates(net: Network, kept: str, boots: int) -> None:
+    nodes, keys = start(net, 3, *ALWAYS)
+    assert ask(nodes[0], "default", "HYPERCACHE.STORE", "SET", "default", "SHARDING", "off") == b"OK"
+    directory, copy = net.directory / "node3", net.directory / "copy"
+    shutil.copytree(directory, copy, ignore=shutil.ignore_patterns("*" if kept == "nothing" else "raft*"))
+    for _ in range(boots):
+        restart_last(nodes)
+        net.run(0.5)
+        wait_ready(nodes)
+    for _ in range(2):
+        write_for(2, nodes[2], keys)
+        write_ones(nodes[0], keys)
+        nodes[2].kill()
+        net.run(3)
+        shutil.rmtree(directory)
+        shutil.copytree(copy, directory)
+        restart_last(nodes)
+        assert_has_returned(nodes, keys)
+    for level in LEVELS:
+        assert {ask(nodes[2], level, "SET", key, 2) for key in keys} == {b"OK"}
+    net.run(0.05)
+    nodes.pop().kill()
+    net.run(3)
+    assert {ask(nodes[0], level, "GET", key) for level in LEVELS for key in keys} == {b"2"}
+
+
 def test_a_node_that_was_emptied_and_kept_its_id_does_not_take_its_former_boots_for_its_own(net: Network) -> None:
     nodes, keys = start(net, 3, *ALWAYS)
     for _ in range(2):
@@ -130,6 +158,26 @@ def test_the_replacement_of_a_dead_node_says_what_it_waits_for_and_what_ends_the
     send(nodes[0], "default", "HYPERCACHE.NODE", "REMOVE", node_id)
     net.until(lambda: not not_ready(nodes[2]), 10)
     assert_serve(nodes, keys)
+
+
+def test_a_store_that_waits_for_the_timeout_of_a_killed_node_says_so(net: Network) -> None:
+    nodes, keys = start(net, 3, "cluster.failover_after=20", "cluster.sharding=off", levels=("async",))
+    nodes.pop().kill()
+    net.run(5)
+    assert any("stores of n3 and its removal wait until it must have stopped, up to 20 s" in each for each in findings(nodes))
+    net.run(16)
+    assert not any("must have stopped" in each for each in findings(nodes))
+    assert_serve(nodes, keys, ("async",))
+
+
+def test_a_node_that_joins_a_cluster_without_a_leader_is_not_advised_to_found_one(net: Network, log_lines: list[str]) -> None:
+    nodes, _ = start(net, levels=())
+    for node in nodes[1:]:
+        node.kill()
+    net.node(4, join=(nodes[0],))
+    net.run(30)
+    assert any("it has no leader, so start the voters that are down" in each for each in log_lines)
+    assert not any("without --join" in each for each in log_lines)
 
 
 def test_a_failover_across_a_dead_link_says_what_it_waits_for_and_what_ends_the_wait(net: Network) -> None:

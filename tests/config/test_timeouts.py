@@ -46,6 +46,13 @@ def test_a_heartbeat_that_is_too_slow_is_refused() -> None:
         load_settings(overrides=["cluster.failover_after=1", "cluster.heartbeat=0.5"])
 
 
+def test_a_value_that_is_meant_as_milliseconds_is_refused_with_advice_that_works() -> None:
+    with pytest.raises(ConfigurationError, match='at most 60; for milliseconds write "1200ms"'):
+        load_settings(overrides=["cluster.failover_after=1200"])
+    assert load_settings(overrides=["cluster.failover_after=1200ms"]) == Settings()
+    assert load_settings(overrides=["cluster.heartbeat=100"]).cluster.failover_after == 240
+
+
 def test_a_section_that_is_built_directly_has_usable_timeouts() -> None:
     built, loaded = ClusterSettings(heartbeat=2.0), load_settings(overrides=["cluster.heartbeat=2"]).cluster
     assert (built.stall_seconds, built.suspicion_seconds) == (loaded.stall_seconds, loaded.suspicion_seconds) == (1.0, 3.0)

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 _log = Logger()
 _MAINTENANCE_SECONDS: Final = 0.1
 _NO_CLUSTER: Final = "it has not joined a cluster yet, or requires Hello; start the first node of a cluster without --join"
+_NO_LEADER: Final = "its cluster cannot admit this node now; if that lasts, it has no leader, so start the voters that are down"
 _NOT_READY: Final = "it is stopping, has not joined the cluster yet, or was slow to respond to Hello"
 
 
@@ -151,16 +152,15 @@ class Connector:
         response = await self._request_join(link)
         if handle_duplicate_response(identity, link, response):
             raise LinkLostError("another process is running with this node id")
+        peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
         if response.status != Status.SUCCESS:
-            peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
             expelled = response.error_code == ErrorCode.NOT_AUTHORIZED and 0 != peer_cluster_id == identity.cluster_id
             if expelled and membership.authority is not None:
                 membership.authority.expelled()
                 raise PassingError("this node was removed from the cluster")
             if response.status == Status.RETRY_LATER:
-                raise PeerAbsentError(_NOT_READY if identity.cluster_id else _NO_CLUSTER)
+                raise PeerAbsentError(_NOT_READY if identity.cluster_id else _NO_LEADER if peer_cluster_id else _NO_CLUSTER)
             raise LinkLostError(f"it refused: {response}")
-        peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
         if peer_cluster_id and response.cluster_id != peer_cluster_id:
             raise LinkLostError(
                 f"its Hello names cluster {peer_cluster_id}, but its join response names cluster {response.cluster_id}"

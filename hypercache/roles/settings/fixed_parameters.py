@@ -53,7 +53,7 @@ def fixed_parameters(settings: Settings, port_of: Callable[[str], int]) -> list[
         fixed("appendfsync", lambda: persistence.fsync, "persistence.fsync"),
         fixed("auto-aof-rewrite-percentage", lambda: str(persistence.rewrite_growth), "persistence.rewrite_growth"),
         fixed("auto-aof-rewrite-min-size", lambda: str(persistence.rewrite_after), "persistence.rewrite_after"),
-        fixed("cluster-node-timeout", lambda: str(int(settings.cluster.silence * 1000)), "cluster.silence"),
+        fixed("cluster-node-timeout", lambda: str(round(settings.cluster.failover_seconds * 1000)), "cluster.failover_after"),
         *texts(
             "resp_tls",
             tls_cert_file=tls.certificate,
