@@ -18,6 +18,8 @@ HEALTH_MEMORY_SHARE: Final = 0.95
 HEALTH_REASON_SECONDS: Final = 3.0
 # A longer request body closes its connection to the admin port.
 ADMIN_BODY_MAX_BYTES: Final = 64 * KIB
+# The event loop runs after this much of /metrics has been encoded.
+METRICS_STEP_BYTES: Final = 8 * KIB
 
 # hypercache doctor
 

@@ -7,16 +7,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
+from twisted.internet.task import deferLater
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
-from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES
+from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES, METRICS_STEP_BYTES
 from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
 from hypercache.limits import OPERATORS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.admin.prometheus import Exposition
 
@@ -35,7 +38,10 @@ _NOT_FOUND: Final = (
 
 
 class AdminResource(Resource):
-    """Serves all routes. ``status`` and ``cluster`` return the data of theirs, or None until the node belongs to a cluster."""
+    """Serves all routes. ``status`` and ``cluster`` return the data of theirs, or None until the node belongs to a cluster.
+
+    With a ``clock``, the event loop runs between the pieces of `/metrics`.
+    """
 
     isLeaf = True
 
@@ -47,8 +53,10 @@ class AdminResource(Resource):
         *,
         dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None,
         not_ready_reason: Callable[[], str] = str,
+        clock: IReactorTime | None = None,
     ) -> None:
         super().__init__()
+        self._clock = clock
         self._exposition = exposition
         self._refresh: Callable[[], Awaitable[None]] | None = None
         self._pages: dict[str, Callable[[Request], bytes | int]] = {
@@ -56,8 +64,8 @@ class AdminResource(Resource):
             "/health": partial(self._health, {"starting", "draining"}),
             "/health/live": partial(self._health, set()),
             "/health/ready": partial(self._health, {"starting", "draining", "not serving"}),
-            "/metrics": partial(self._refreshed, self._metrics),
-            "/stats": partial(self._refreshed, lambda request: json_body(request, with_string_ids(self._exposition.stats()))),
+            "/metrics": lambda request: respond_later(request, self._metrics(request)),
+            "/stats": lambda request: respond_later(request, self._stats(request)),
             "/status": lambda request: _report(request, status()),
         }
         if cluster is not None:
@@ -102,17 +110,24 @@ class AdminResource(Resource):
         request.setResponseCode(503 if condition["status"] in failing else 200)
         return json_body(request, condition)
 
-    def _refreshed(self, page: Callable[[Request], bytes], request: Request) -> bytes | int:
-        async def later(refresh: Callable[[], Awaitable[None]]) -> bytes:
-            await refresh()
-            return page(request)
+    async def _current_exposition(self) -> Exposition:
+        if self._refresh is not None:
+            await self._refresh()
+        return self._exposition
 
-        return page(request) if self._refresh is None else respond_later(request, later(self._refresh))
+    async def _stats(self, request: Request) -> bytes:
+        return json_body(request, with_string_ids((await self._current_exposition()).stats()))
 
-    def _metrics(self, request: Request) -> bytes:
-        body, content_type = self._exposition.render(request.getHeader("accept") or "")
+    async def _metrics(self, request: Request) -> bytes:
+        pieces, content_type = (await self._current_exposition()).render_in_pieces(request.getHeader("accept") or "")
+        body, step_end = bytearray(), 0
+        for piece in pieces:
+            body += piece
+            if len(body) >= step_end and self._clock is not None:
+                step_end = len(body) + METRICS_STEP_BYTES
+                await deferLater(self._clock, 0)
         request.setHeader("content-type", content_type)
-        return body
+        return bytes(body)
 
 
 def _report(request: Request, report: dict[str, Any] | None) -> bytes:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
@@ -14,12 +16,14 @@ from hypercache.admin import metrics as specs
 from hypercache.admin.metrics import Kind, MetricSpec, Section
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from hypercache.net.histogram import Latency
     from hypercache.net.metrics import MessageMetrics
 
 _OPENMETRICS: Final = "application/openmetrics-text"
+_PIECE_SAMPLES_COUNT: Final = 100
+_COMMENT_LINES: Final = re.compile(rb"\A(#.*\n)*")
 
 EXPORTED_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-6, 1) for step in (1, 2, 5)), 10.0)
 """The exported bucket bounds: a third of the internal ones, because each adds a line per message type to every scrape."""
@@ -133,6 +137,31 @@ class Exposition:
 
     def render(self, accept: str) -> tuple[bytes, str]:
         """Return the body and content type: OpenMetrics if ``accept`` names it, else the Prometheus text format."""
+        pieces, content_type = self.render_in_pieces(accept)
+        return b"".join(pieces), content_type
+
+    def render_in_pieces(self, accept: str) -> tuple[Iterator[bytes], str]:
+        """Like `render`, but each piece of the body takes little time."""
         # The header is not passed on, because the library fails on a non-numeric version.
         encode, content_type = choose_encoder(_OPENMETRICS if _OPENMETRICS in accept else "")
-        return encode(self._registry), content_type
+        return _pieces(self._registry.collect(), encode), content_type
+
+
+class _Families(Collector):
+    def __init__(self, *families: Metric) -> None:
+        self._families = families
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the families."""
+        return self._families
+
+
+def _pieces(families: Iterable[Metric], encode: Callable[[Any], bytes]) -> Iterator[bytes]:
+    end = encode(_Families())
+    for family in families:
+        part = copy(family)
+        for start in range(0, len(family.samples) or 1, _PIECE_SAMPLES_COUNT):
+            part.samples = family.samples[start : start + _PIECE_SAMPLES_COUNT]
+            piece = encode(_Families(part)).removesuffix(end)
+            yield _COMMENT_LINES.sub(b"", piece) if start else piece
+    yield end

@@ -10,9 +10,12 @@ from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet import reactor
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
+from twisted.internet.task import Clock
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs, formatEvent
+from twisted.web.test.requesthelper import DummyRequest
 
+from hypercache.admin._limits import METRICS_STEP_BYTES
 from hypercache.admin.http import AdminResource, admin_site
 from hypercache.admin.prometheus import Exposition
 from hypercache.limits import OPERATORS_MAX_COUNT
@@ -31,7 +34,7 @@ class Admin:
     def __init__(self) -> None:
         self.metrics = MessageMetrics(SCHEMA)
         self.report: dict[str, Any] | None = None
-        self.resource = AdminResource(Exposition(self.metrics, lambda: SAMPLE_STATS), lambda: self.report)
+        self.resource = AdminResource(Exposition(self.metrics, lambda: SAMPLE_STATS), lambda: self.report, clock=reactor)
         site: Any = admin_site(self.resource)
         self.port: Any = reactor.listenTCP(0, site, interface="127.0.0.1")
 
@@ -156,3 +159,14 @@ async def test_oldest_connections_are_closed_at_the_limit_and_a_probe_is_answere
     for each in idle:
         each.transport.loseConnection()
     await until(lambda: all(each.lost for each in idle))
+
+
+def test_the_event_loop_runs_between_the_pieces_of_the_metrics() -> None:
+    clock, request = Clock(), DummyRequest([b"metrics"])
+    request.path = b"/metrics"
+    AdminResource(Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS), dict, clock=clock).render(request)
+    steps = 0
+    while not request.finished:
+        clock.calls.pop().func(None)
+        steps += 1
+    assert len(b"".join(request.written)) / steps <= 2 * METRICS_STEP_BYTES

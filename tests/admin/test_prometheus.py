@@ -5,9 +5,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from prometheus_client.exposition import choose_encoder
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
+from hypercache.admin import prometheus
 from hypercache.admin.prometheus import EXPORTED_BOUNDS_SECONDS, Exposition
 from hypercache.net.histogram import BOUNDS_SECONDS
 from hypercache.net.metrics import LINK_COUNTERS, MessageMetrics
@@ -155,6 +157,17 @@ def test_format_follows_the_accept_header(accept: str, kind: str) -> None:
     body, content_type = Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS).render(accept)
     assert content_type.startswith(kind + ";")
     assert body.endswith(b"# EOF\n") == (kind != "text/plain")
+
+
+@pytest.mark.parametrize("accept", ["", "application/openmetrics-text"])
+def test_pieces_are_small_and_equal_what_the_library_encodes_at_once(accept: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(prometheus, "_PIECE_SAMPLES_COUNT", 7)
+    exposition = Exposition(metrics_with_stats(), lambda: SAMPLE_STATS)
+    families = list(exposition._registry.collect())
+    monkeypatch.setattr(exposition._registry, "collect", lambda: families)
+    pieces = list(exposition.render_in_pieces(accept)[0])
+    assert b"".join(pieces) == choose_encoder(accept)[0](exposition._registry)
+    assert max(each.count(b"\n") for each in pieces) == 7 + 2
 
 
 def test_the_documentation_names_every_metric_and_no_other() -> None:

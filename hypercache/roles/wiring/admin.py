@@ -113,6 +113,7 @@ class AdminWiring:
             self.cluster.collect,
             dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
             not_ready_reason=not_ready_reason,
+            clock=context.reactor,
         )
 
     def cover(self, group: ProcessGroup) -> None:
