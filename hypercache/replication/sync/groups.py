@@ -92,6 +92,7 @@ class SyncGroups:
     ) -> None:
         self._requests_lag = requests_lag
         self._unfenced = unfenced
+        self._logged_version = -1  # the ring version with which this node has last logged that it has caught up
         self._unfenced_primaries: dict[str, set[int]] = {}  # by unsharded store, the unfenced members that may be serving it
         self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
@@ -321,7 +322,9 @@ class SyncGroups:
             group.handover.failed_over(node_id, in_sync=in_sync)
 
     def _on_in_sync(self) -> None:
-        if self.is_in_sync:
+        # Each unsharded store has a group of its own, and they often finish together.
+        if self.is_in_sync and self._logged_version != (version := self._ring.committed.version):
+            self._logged_version = version
             _log.info("this node has caught up on all its slots")
 
     def publish(self) -> None:
