@@ -23,9 +23,9 @@ class BlockedThread:
         self._sleep = ""  # identifies the sleep at the last check; empty for none
         self._checks = 0  # that have found it. Time would also pass while the whole process is frozen.
 
-    def has_become_blocked(self, now: float) -> bool:
+    def has_become_blocked(self, late_since: float, now: float) -> bool:
         """Return True once for each such sleep. Call it frequently while the thread is late."""
-        if now - self._checked_at < _CHECK_SECONDS:
+        if now - max(late_since, self._checked_at) < _CHECK_SECONDS:
             return False
         before, self._sleep, self._checked_at = self._sleep, self._current_sleep(), now
         self._checks = self._checks + 1 if self._sleep == before else 1

@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections import Counter, deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.logger import Logger
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
 _log = Logger()
+_SAMPLES_MAX_COUNT: Final = 10_000
+"""A longer pause loses its first samples."""
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -63,7 +65,8 @@ class LoopMonitor:
         self._totals: dict[str, _Totals] = {}
         # The pauses that no later one has exceeded, so the first is the longest.
         self._recent: deque[Pause] = deque()
-        self._samples: deque[tuple[int, str]] = deque()  # from the thread: a time in nanoseconds, and the work at that time
+        # From the thread: a time in nanoseconds, and the work at that time.
+        self._samples: deque[tuple[int, str]] = deque(maxlen=_SAMPLES_MAX_COUNT)
         self._thread: threading.Thread | None = None
 
     def start(self, plugin_packages: Collection[str] = ()) -> None:
@@ -110,9 +113,9 @@ class LoopMonitor:
 
     def _sample(self, loop_thread: int, watched: BlockedThread, plugin_packages: Collection[str]) -> None:
         while self.clock.wait():
-            if self.clock.began_ns:
+            if began_ns := self.clock.began_ns:
                 self._samples.append((time.monotonic_ns(), work_name(sys._current_frames().get(loop_thread), plugin_packages)))
-                if watched.has_become_blocked(time.monotonic()):
+                if watched.has_become_blocked(began_ns / 1e9, time.monotonic()):
                     # This comes first, because the log may be on that disk.
                     self.blocked()
                     _log.error("the disk of {file} does not respond, and blocks this process", file=watched.file() or "a file")
