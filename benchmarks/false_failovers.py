@@ -64,8 +64,8 @@ def _measure(name: str, seconds: float) -> Row:
         pairs = list(product(nodes.nodes, STORES))
         connects = [partial(connect, _SETUP, *pair) for pair in pairs]
         pauses = longest_pauses(connects, partial(_CONDITIONS[name], nodes, seconds), _WRITE_EVERY_SECONDS)
-        # Each node logs each change of the cluster state.
-        count = max(each.log.read_text().count(" is down (") for each in nodes.nodes)
+        # Only the node that has proposed a change logs it.
+        count = sum(each.log.read_text().count(" is down (") for each in nodes.nodes)
     longest = {store: max(pause for pair, pause in zip(pairs, pauses, strict=True) if pair[1] == store) for store in STORES}
     note = "longest pause in s: " + ", ".join(f"{store} {pause:.2f}" for store, pause in longest.items())
     return Row(f"{name}, failovers in {seconds:g} s", count, 0, count, 0, at_most=True, note=note)
