@@ -58,6 +58,7 @@ class Replication:
         was_member: whether the node belonged to a cluster before this boot.
         withholds: see `RingReplicator`. Call `withholding_changed` when its results change.
         feature_level: the one that the data directory records.
+        failover_after: this node's ``cluster.failover_after``, in seconds.
 
     Attributes:
         changes: dispatches the stores' changes.
@@ -95,7 +96,12 @@ class Replication:
         was_member: bool = False,
         withholds: Callable[[int], bool] = lambda node_id: False,
         feature_level: int = 0,
+        failover_after: float = 0.0,
     ) -> None:
+        def suspicion_seconds(node_id: int) -> float:
+            member = state().members.get(node_id)
+            return max(failover_after, 0.0 if member is None else member.failover_ms / 1000)
+
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
             if extended:
@@ -109,6 +115,7 @@ class Replication:
         self._clock = clock
         full_mesh = FullMesh(own_id)
         self.changes = changes or Changes(keyspace, clock)
+        self.inbound = InboundStreams()
         self.replicator = RingReplicator(
             keyspace,
             self.changes,
@@ -120,11 +127,11 @@ class Replication:
             skew_max_ms=skew_max_ms,
             tracer=tracer,
             withholds=lambda node_id: withholds(node_id) or self.copies.reports.withholds(node_id),
-            keeps_back=lambda store, key: self.gate.keeps_back(store, key),
+            keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
+            unsettled_keys=self.inbound.unsettled_keys,
         )
         if ring is None:
             self.replicator.met.subscribe(full_mesh.met)
-        self.inbound = InboundStreams()
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
         self.non_members = NonMemberGate(
             self.replicator.ring,
@@ -136,7 +143,13 @@ class Replication:
         )
         # It must see each ring change before the handovers do.
         self.failover = Failover(
-            keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of, has_branch=lambda: self.copies.has_branch()
+            keyspace,
+            self.replicator,
+            self.inbound,
+            clock=clock,
+            boot_of=boot_of,
+            has_branch=lambda: self.copies.has_branch(),
+            has_histories=lambda: self.copies.is_enabled,
         )
         self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
         self.anti_entropy = AntiEntropy(
@@ -159,6 +172,7 @@ class Replication:
             unready=lambda store, node_id: self.copies.unready(store, node_id),
             unfenced=lambda: unfenced_members(state()),
             requests_lag=lambda: self.copies.is_enabled,
+            suspicion_seconds=suspicion_seconds,
         )
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions

@@ -93,6 +93,7 @@ class Copies:
         ring.changed.subscribe(lambda old, new: self.refresh())
         groups.changed.subscribe(self.refresh)
         groups.handed_over.subscribe(self._on_handed_over)
+        failover.begun.subscribe(self.refresh)
         # The groups begin to serve in their own callback.
         failover.finished.insert(0, self._on_failover)
         anti_entropy.completed.subscribe(self._on_compared)
@@ -322,9 +323,9 @@ class Copies:
     def _follow_ring(self) -> None:
         self._add_entries()
         self.step_downs.follow(self._ring.committed)
+        self._failing |= self._failover.pending_views()
         if self._ring.committed is not self._committed:
             self._committed = self._ring.committed
-            self._failing |= self._failover.pending_views()
             for name, each in self.stores.items():
                 self._invalidate(each.ring_changed(self._placement(name)))
                 each.forget(ALL_SLOTS ^ reduce(or_, map(self._anti_entropy.slots_of, self.names_of(name)), 0))

@@ -83,6 +83,7 @@ class CopyGate:
         self._merges_partitions = merges_partitions
         self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
         copies.changed.subscribe(self.screen_all)
+        failover.begun.subscribe(self.screen_all)
         copies.reports.received.subscribe(self._screen)
 
     # Members
@@ -117,33 +118,35 @@ class CopyGate:
         return self._is_unknowing(node_id)
 
     def _is_unknowing(self, node_id: int) -> bool:
-        is_trusted = node_id in self._ring.committed.live or node_id in self._copies.step_downs
-        return not is_trusted and self._current_report(node_id) is None
-
-    def _current_report(self, node_id: int) -> Report | None:
-        """Return a member's report, unless it precedes the ring version in which that member ceased to be in sync."""
+        """Return True if a member has failed, and has not reported its copies since."""
+        is_handing_over = node_id in self._copies.step_downs and node_id not in self._failover.failed
+        is_trusted = node_id in self._ring.committed.live or is_handing_over
         report, member = self._reports.get(node_id), self._state().members.get(node_id)
-        return None if report is None or (member is not None and report.version < member.synced_until) else report
+        return not is_trusted and (report is None or (member is not None and report.version < member.synced_until))
 
     def _judged(self, node_id: int) -> Report | None:
         """Return the report by which a member's changes are judged; None if they are all accepted."""
-        report = self._current_report(node_id)
+        report = self._reports.get(node_id)
         return None if report is None or report.is_settled else report
 
     def on_pull(self, link: PeerLink, version: int | None) -> None:
         """Do nothing: the reports have the ring versions."""
 
-    def keeps_back(self, store: Store, key: bytes) -> bool:
-        """Return True if this node must not send a key outside a unit, because the receiver could take it for independent.
+    def keeps_back(self, node_id: int, store: Store, key: bytes, is_unit: bool) -> bool:
+        """Return True if this node must not send a queued key to a member. The comparison with the primary sends it instead.
 
-        The comparison with its primary sends it instead, after the keys that have its name as their tag.
+        A replica refuses the writes of a branch until the primary has decided, and this node's other changes would wait behind
+        them. Outside a unit, a key could be taken for independent: the comparison first sends those with its name as their tag.
         """
-        if not self._copies.stores or self._branches.is_cut_off or hash_tag_of(key) or merges_all_writes(store):
+        if not self._copies.stores or self._branches.is_cut_off or merges_all_writes(store):
             return False
         copies, slot = self._copies.of(store.name), slot_of(key)
-        own, report = copies.table.at(slot), self._reports.get(copies.placement.primary(slot))
-        if own.is_attached:
+        own, primary = copies.table.at(slot), copies.placement.primary(slot)
+        if own.role is Role.BRANCH and node_id != primary:
+            return True
+        if own.is_attached or is_unit or hash_tag_of(key):
             return False
+        report = self._reports.get(primary)
         # After a failure of this node, the primary's report may be from before the failover.
         own_id = self._ring.committed.own_id
         has_failed = own_id not in self._ring.committed.live and own_id not in self._copies.step_downs

@@ -264,6 +264,11 @@ class InboundStreams:
         if (stream := self.by_node.get(node_id)) is not None:
             stream.restart_range()
 
+    def unsettled_keys(self, node_id: int) -> dict[str, set[bytes]]:
+        """Return the keys of a member's units that another replica may lack, by store."""
+        stream = self.by_node.get(node_id)
+        return {} if stream is None else stream.backlog.keys_after(stream.backlog.settled)
+
     def is_torn(self, node_id: int) -> bool:
         """Return True if this node may have a part of one of a member's transactions."""
         stream = self.by_node.get(node_id)

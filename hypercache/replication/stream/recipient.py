@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 
 class Recipient(Protocol):
@@ -10,6 +13,10 @@ class Recipient(Protocol):
 
     def needs_key(self, store: str, key: bytes) -> bool:
         """Return whether it still needs a key that was queued under an earlier ring."""
+        ...
+
+    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the keys that a new primary may have written together with some that were queued under an earlier ring."""
         ...
 
     def needs_whole_units(self) -> bool:
@@ -35,6 +42,10 @@ class NullRecipient:
     def needs_key(self, store: str, key: bytes) -> bool:
         """Return True."""
         return True
+
+    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
+        """Return no keys."""
+        return []
 
     def needs_whole_units(self) -> bool:
         """Return False."""

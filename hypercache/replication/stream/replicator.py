@@ -121,7 +121,8 @@ class RingReplicator(Sink):
         position: how far this node's stream of units has come.
         begun: the forwarded requests whose writes these units may have.
         withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
-        keeps_back: returns whether a key that was queued under an earlier ring must not be sent outside a unit.
+        keeps_back: returns whether a member must not get a key that was queued under an earlier ring, in a unit or outside.
+        unsettled_keys: returns the keys of a member's latest units, which another replica may lack, by store.
     """
 
     def __init__(
@@ -137,7 +138,8 @@ class RingReplicator(Sink):
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
         withholds: Callable[[int], bool] = lambda node_id: False,
-        keeps_back: Callable[[Store, bytes], bool] = lambda store, key: False,
+        keeps_back: Callable[[int, Store, bytes, bool], bool] = lambda node_id, store, key, is_unit: False,
+        unsettled_keys: Callable[[int], Mapping[str, Collection[bytes]]] = lambda node_id: {},
     ) -> None:
         self.ring = ring
         self.tracer = tracer
@@ -149,6 +151,7 @@ class RingReplicator(Sink):
         self.resyncs: dict[int, set[Resync]] = {}
         self.withholds = withholds
         self.keeps_back = keeps_back
+        self.unsettled_keys = unsettled_keys
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock
@@ -817,6 +820,11 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> Mapping
     return found
 
 
+def _version_of(store: Store, key: bytes) -> int:
+    """Return the stamp of a key's record or tombstone, or 0."""
+    return store.table.stamp_of(key) or store.tombstone(key)
+
+
 class _RingMember:
     """The `Recipient` of one of a replicator's feeds."""
 
@@ -834,11 +842,20 @@ class _RingMember:
         if self._node_id not in view.targets(slot, count):
             return False
         feed = self._replicator.peers[self._node_id].feed
-        if isinstance(feed, UnitFeed) and not feed.sends_units and self._replicator.keeps_back(source, key):
+        if isinstance(feed, UnitFeed) and self._replicator.keeps_back(self._node_id, source, key, feed.sends_units):
             return False
         # A key that is missing because this node dropped its slot must not be replicated as a deletion, even if the slot is back.
         is_complete = view.holds(slot, count) and not self._replicator.has_dropped_queued_keys(self._node_id)
         return is_complete or source.record(key) is not None or bool(source.tombstone(key))
+
+    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
+        source, view = self._keyspace.stores[store], self._replicator.ring.view.of(store)
+        primaries = view.primaries_by(self._replicator.replicas_of(source))
+        # The slots in which the new primary has written one of the keys again.
+        slots = {slot_of(key) for key in keys if origin_of(_version_of(source, key)) == primaries[slot_of(key)]}
+        writers = {primaries[slot] for slot in slots} - {view.own_id, self._node_id}
+        later = (key for node_id in sorted(writers) for key in self._replicator.unsettled_keys(node_id).get(store, ()))
+        return sorted(key for key in later if view.unsharded or slot_of(key) in slots)
 
     def needs_whole_units(self) -> bool:
         link = self._replicator.link_to(self._node_id)

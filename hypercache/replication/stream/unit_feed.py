@@ -293,6 +293,10 @@ class UnitFeed(Feed):
             self.drop_relocations()
             if self._mode is not _Mode.UNITS:
                 return
+        for name in stores if self.checks_keys else ():
+            # The unit has the current records, so it needs the rest of the transactions that have written them.
+            if (queued := self.outbox.keys_of(name)) and (related := self.recipient.related_keys(name, queued)):
+                self.outbox.add_copies(name, related)
         relocations, self._relocations = self._relocations, Relocations()
         max_bytes, max_parts = (
             (sys.maxsize, sys.maxsize) if self.recipient.needs_whole_units() else (UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT)

@@ -139,8 +139,8 @@ class AntiEntropy:
     def meet(self, node_id: int, known: bool) -> None:
         """Sync with a member that may have lost data or has missed too many changes.
 
-        If both nodes would start the sync, only the one with the smaller id does. A member that is catching up (`View.syncing`)
-        starts its own. ``known`` means that only this node knows that a sync is needed.
+        If both nodes would start the sync, only the one with the smaller id does. A node that is not in sync starts its own, and
+        a second one could tear this node afterwards. ``known`` means that only this node knows that a sync is needed.
         """
         view = self.replicator.ring.view
         peer = self.replicator.peers.get(node_id)
@@ -151,7 +151,7 @@ class AntiEntropy:
             self._missed[node_id] = view.tables
         if overflowed or node_id in self._unsynced:
             self._unsynced[node_id] = view.tables
-        if not known and not {node_id, view.own_id}.isdisjoint(view.syncing):
+        if not known and not {node_id, view.own_id} <= self.replicator.ring.committed.live:
             return
         if not known and not overflowed and node_id < view.own_id:
             return

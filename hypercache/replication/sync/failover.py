@@ -8,6 +8,9 @@ A replica that has a part of a transaction, or is too far behind for that, repor
 then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
 arrive later (docs/internals/copies.md).
 
+A node that steps down hands its slots over instead. If it is marked down before that has ended, the node that waits for it begins
+the failover, and the other replicas join on its request.
+
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
 """
 
@@ -76,11 +79,13 @@ class Failover:
     """Runs a failover for each member that fails while this node is in sync.
 
     ``has_branch`` returns whether this node has writes of its own in the slots of other primaries. It then counts as torn, unless
-    it is the only replica with a position.
+    it is the only replica with a position. ``has_histories`` returns whether the cluster has feature level 6.
 
     Attributes:
         failed: the members that have failed, by node id.
         boot_of: returns a member's committed boot number, or None without a control plane.
+        is_awaited: returns whether a handover waits for a member.
+        begun: called when a failover has begun between two ring changes.
         finished: callbacks, called with a failed member's id and whether this node is in sync, once its slots may be served.
         on_behind: called when `is_behind` becomes True.
         supplied_keys: number of keys sent to replicas that lacked them.
@@ -95,8 +100,13 @@ class Failover:
         clock: IReactorTime,
         boot_of: Callable[[int], int | None],
         has_branch: Callable[[], bool] = bool,
+        has_histories: Callable[[], bool] = bool,
     ) -> None:
         self._has_branch = has_branch
+        self._has_histories = has_histories
+        self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
+        self.is_awaited: Callable[[int], bool] = lambda node_id: False
+        self.begun: Listeners[[]] = Listeners()
         self.failed: dict[int, FailedNode] = {}
         self.boot_of = boot_of
         self.finished: list[Callable[[int, bool], None]] = []
@@ -171,21 +181,34 @@ class Failover:
                 self._finish_unknown(failed)
             else:
                 self._decide(failed)
+        self._stepped_down = {node_id: view for node_id, view in self._stepped_down.items() if node_id not in after.live}
         if own in before.live and own in after.live:
-            for node_id in sorted(before.live - after.live):
-                self._begin(node_id, before, after)
+            for node_id in filter(self.is_awaited, sorted(self._stepped_down.keys() - after.syncing)):
+                self._begin(node_id, self._stepped_down.pop(node_id))
+            # A member without a stream runs an older release.
+            for node_id in sorted((before.live - after.live) & self._inbound.by_node.keys()):
+                if node_id not in after.syncing or self.has_restarted(node_id):
+                    self._begin(node_id, before)
+                elif self._has_histories():
+                    self._stepped_down[node_id] = before
             for node_id in (after.live - before.live) & self._inbound.by_node.keys():
                 if not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
                     self._inbound.by_node[node_id].rejoined()
         else:
+            self._stepped_down.clear()
             for stream in self._inbound.by_node.values():
                 stream.forget_received()
 
-    def _begin(self, node_id: int, before: View, after: View) -> None:
-        stream = self._inbound.by_node.get(node_id)
-        if stream is None or (node_id in after.syncing and not self._has_restarted(node_id, stream.boot)):
-            # It runs an older release, or it is alive and hands its slots over.
-            return
+    def replace(self, node_id: int) -> bool:
+        """Begin the failover of a member that has stepped down. Return False if there is no such member."""
+        view = self._stepped_down.pop(node_id, None)
+        if view is not None:
+            self._begin(node_id, view)
+            self.begun()
+        return view is not None
+
+    def _begin(self, node_id: int, before: View) -> None:
+        stream, after = self._inbound.by_node[node_id], self._committed
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog(), begun=stream.begun)
         self.failed[node_id] = failed
         self._inbound.torn_changes += 1
@@ -285,6 +308,8 @@ class Failover:
             return GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet")
         if self._replicator.withholds(peer):
             return GenericError(ErrorCode.STALE_RING, 0, "this node was cut off, and may have changes that must be discarded")
+        if request.node_id in self._stepped_down and version > self._stepped_down[request.node_id].version:
+            self.replace(request.node_id)
         failed = self.failed.get(request.node_id)
         if failed is None:
             return FailoverResponse(0, True, False)

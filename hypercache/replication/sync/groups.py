@@ -32,8 +32,8 @@ _log = Logger()
 class StoreRing:
     """The ring as one store sees it (`hypercache.replication.stream.replicator.Ring`).
 
-    While this node is cut off, an exclusive store has no primary here. This ring shows the committed one instead, so that a primary
-    that changes meanwhile still hands the store over.
+    While this node is cut off, a store that it must not serve has no primary here. This ring shows the committed one instead, so
+    that the store is still handed over. An empty name stands for the sharded stores.
     """
 
     def __init__(self, ring: Ring, name: str, before: View) -> None:
@@ -66,7 +66,7 @@ class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
     ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
-    ``requests_lag`` is passed to `Handover`.
+    ``requests_lag`` and ``suspicion_seconds`` are passed to `Handover`.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
@@ -89,8 +89,10 @@ class SyncGroups:
         unready: Callable[[str, int], int] = lambda store, node_id: 0,
         unfenced: Callable[[], set[int]] = set,
         requests_lag: Callable[[], bool] = bool,
+        suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
     ) -> None:
         self._requests_lag = requests_lag
+        self._suspicion_seconds = suspicion_seconds
         self._unfenced = unfenced
         self._logged_version = -1  # the ring version with which this node has last logged that it has caught up
         self._unfenced_primaries: dict[str, set[int]] = {}  # by unsharded store, the unfenced members that may be serving it
@@ -114,8 +116,11 @@ class SyncGroups:
         self._taken = self._given_up = 0
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
         ring.changed.subscribe(self._ring_changed)
-        self.sharded = self._new_group(ring, None)
+        shared = StoreRing(ring, "", ring.view)
+        ring.changed.subscribe(lambda old, new: shared.update())
+        self.sharded = self._new_group(shared, None)
         failover.finished.append(self._failed_over)
+        failover.is_awaited = lambda node_id: any(group.handover.succeeds(node_id) for group in self._all())
 
     def of(self, name: str) -> Group:
         """Return a store's group."""
@@ -277,6 +282,7 @@ class SyncGroups:
             stores=stores,
             store=name or "",
             requests_lag=self._requests_lag,
+            suspicion_seconds=self._suspicion_seconds,
         )
         handover.changed.subscribe(self.publish)
         handover.stuck.subscribe(self.stuck)

@@ -18,7 +18,8 @@ old primary, so that an empty node does not answer for keys that another node ho
 
 The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node. If the
 old primary responds and is in sync, the cause is here, such as full memory. This node then steps down instead. So does a
-torn node, which may have half a transaction: the old primary's failover then chooses a replica.
+torn node, which may have half a transaction: the old primary's failover then chooses a replica. An old primary that has stepped
+down and does not respond gets a failover. The time in which this node could not serve anyway does not count.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
@@ -63,6 +64,9 @@ _log = Logger()
 _SLOTS_PER_BATCH: Final = 1024
 """Slots per comparison. Each batch is served as soon as it is in sync."""
 
+_SUSPICIONS_COUNT: Final = 2.5
+"""The wait lasts at least so many suspicion timeouts, so that a failed node is marked down first, also after an election."""
+
 
 class Handover:
     """The slots whose primary is this node according to the ring, but which it does not serve yet.
@@ -71,6 +75,7 @@ class Handover:
         stores: returns the stores that ``ring`` places.
         store: the store whose own view ``ring`` shows; empty for the sharded stores.
         requests_lag: returns whether all members accept HandoverLagRequest.
+        suspicion_seconds: returns after how long a silence a member or this node is suspected.
 
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
@@ -94,6 +99,7 @@ class Handover:
         stores: Callable[[], list[str]],
         store: str = "",
         requests_lag: Callable[[], bool] = bool,
+        suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
@@ -107,6 +113,7 @@ class Handover:
         self._stores = stores
         self._store = store
         self._requests_lag = requests_lag
+        self._suspicion_seconds = suspicion_seconds
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._failover = failover
@@ -142,6 +149,10 @@ class Handover:
         """Return the slots that wait for each node."""
         return dict(self._by_source)
 
+    def succeeds(self, source: int) -> bool:
+        """Return True if this node waits for slots that the ring has moved here from a member."""
+        return bool(self._by_source.get(source, 0) & ~self._reclaimed)
+
     def unfinished(self, successor: int) -> set[int]:
         """Return the nodes that this node was still waiting for when it lost slots that a member has now."""
         return {source for source, slots in self._unfinished.items() if slots & self._ring.view.served_by((successor,))}
@@ -173,6 +184,7 @@ class Handover:
         A replica without contact to a majority may have served the slot on its own suspicion, which the log does not show.
         """
         self.holding, self._followed = False, NO_NODE
+        self._extend(*self._timeouts)
         sources = self._reclaim() if reclaim else set()
         self._publish()
         for source in sources:
@@ -198,6 +210,9 @@ class Handover:
 
     def _ring_changed(self, old: View, new: View) -> None:
         """Find the slots that this node has gained, and their old primaries."""
+        if new is old:
+            # This node may have been cut off.
+            self._extend(*self._timeouts)
         failed = self._failover.pending_views() if new is self._ring.committed else {}
         own, up = new.own_id, (new.live | new.syncing) - self._failover.pending | failed.keys()
         owned, before = new.served_by((own,)), self._by_source
@@ -257,8 +272,8 @@ class Handover:
         if self._requests.get(source) != number:
             return
         if not isinstance(response, HandoverResponse | HandoverLagResponse):
-            if response == STILL_SENDING and source in self._timeouts:
-                self._timeouts[source].reset(HANDOVER_MAX_SECONDS)
+            if response == STILL_SENDING:
+                self._extend(source)
             self._schedule_retry(source)
             return
         if isinstance(response, HandoverResponse):
@@ -306,8 +321,7 @@ class Handover:
         if not in_sync:
             self._schedule_retry(source)
             return
-        if source in self._timeouts:
-            self._timeouts[source].reset(HANDOVER_MAX_SECONDS)
+        self._extend(source)
         count = self._complete(source, flags_of(job.slots))
         self.taken += count
         self.compared += count
@@ -315,7 +329,15 @@ class Handover:
 
     def _start_timer(self, source: int, pulled: int) -> None:
         records = self._anti_entropy.records
-        self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, pulled, records)
+        self._timeouts[source] = self._clock.callLater(self._max_seconds(source), self._time_out, source, pulled, records)
+
+    def _extend(self, *sources: int) -> None:
+        """Start the running timers of some old primaries again."""
+        for source in self._timeouts.keys() & sources:
+            self._timeouts[source].reset(self._max_seconds(source))
+
+    def _max_seconds(self, source: int) -> float:
+        return max(HANDOVER_MAX_SECONDS, _SUSPICIONS_COUNT * self._suspicion_seconds(source))
 
     def _time_out(self, source: int, pulled: int, records: int) -> None:
         """Time out and serve without the old primary's data, unless it is busy or the job has made progress.
@@ -323,8 +345,10 @@ class Handover:
         ``pulled`` and ``records`` are the job's slots and the node's synced records when the timer started.
         """
         job, link = self._jobs.get(source), self._anti_entropy.replicator.link_to(source)
+        view = self._anti_entropy.replicator.ring.view.of(self._store)
+        could_serve = not self.holding and view is self._ring.view
         # A failover has no time limit, and has added the old primary's other slots since this timer started.
-        if source in self._failover.pending or (link is not None and self._clock.seconds() < link.busy_until):
+        if not could_serve or source in self._failover.pending or (link is not None and self._clock.seconds() < link.busy_until):
             self._start_timer(source, pulled)
             return
         # The old primary serves a pull within its rate limit, so that one pull can outlast the timer.
@@ -339,6 +363,10 @@ class Handover:
             self._overdue.add(source)
             self._start_timer(source, pulled)
             self.stuck()
+            return
+        if source not in self._lagging and self.succeeds(source) and self._failover.replace(source):
+            _log.warn("node {id} did not hand over its slots in time; they fail over", id=source)
+            self._start_timer(source, pulled)
             return
         del self._timeouts[source]
         count = self._settle(source, self._by_source.get(source, 0))

@@ -115,6 +115,7 @@ class ShardingWiring(DataPlane):
             was_member=bool(identity.cluster_id),
             withholds=lambda node_id: self.partition_fence.withholds(node_id),
             feature_level=identity.feature_level,
+            failover_after=settings.cluster.failover_seconds,
         )
         self.replication.branches.ended.subscribe(self.branch_notices.announce)
         self.branch_notices.ended.subscribe(self.replication.inbound.restart_range)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from unittest.mock import patch
 
 import pytest
@@ -10,7 +11,7 @@ from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWe
 from hypercache.cluster_state.state import MemberState
 from hypercache.replication.sync.failover import Failover, Outcome
 from hypercache.slots import flags_of, slot_of
-from tests.replication.sync.bank import Bank, both
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.medium]
 
@@ -202,3 +203,157 @@ def test_an_earlier_primary_gets_a_request_only_if_its_handover_is_unfinished_an
         log.lagging.clear()
         bank.wait(lambda: not handover.waiting, seconds=1)
     assert not any(slot & flags_of(call.args[1]) for call in sync.call_args_list)
+
+
+def merged_slots(bank):
+    """Return a list that collects the slots which any node serves without an agreed history, or merges."""
+    found = []
+    for number in bank.running():
+        replication(bank, number).copies.unclean.subscribe(lambda store, slots: found.append(slots))
+    return found
+
+
+def return_to_first(bank):
+    """Make the first replica the primary again. The second one has a transfer that it gets only with the handover."""
+    lead_from(bank, bank.third)
+    step_down(bank, bank.first)
+    assert bank.successor() == bank.second
+    bank.run(0.5)
+    feed = replication(bank, bank.second).replicator.feeds[bank.first]
+    window, feed.window.max_count = feed.window.max_count, 0
+    replication(bank, bank.second).replicator.poke()
+    bank.transfer(bank.second, 0, 1, 30)
+    replication(bank, bank.first).groups.start()
+    bank.wait(lambda: primary_at(bank, bank.first) == bank.first, step=0.0002)
+    bank.partition([bank.first], [bank.second, bank.third])
+    feed.window.max_count = window
+    replication(bank, bank.second).replicator.poke()
+
+
+@both
+@pytest.mark.parametrize("on_partition", ["refuse", "serve"])
+def test_a_new_primary_that_is_cut_off_for_long_still_waits_for_the_old_one(sharding, on_partition):
+    bank = Bank(sharding, f"cluster.on_partition={on_partition}", "cluster.failover_after=10", "replication.repair_interval=60")
+    merged = merged_slots(bank)
+    return_to_first(bank)
+    bank.run(7.0)
+    bank.heal()
+    bank.wait(lambda: bank.is_ready(bank.first))
+    bank.transfer(bank.first, 1, 2, 5)
+    assert (bank.balances(bank.first), merged) == ([70, 125, 105], [])
+
+
+@both
+def test_a_handover_does_not_time_out_while_no_node_has_a_majority(sharding):
+    bank = Bank(sharding, "cluster.on_partition=refuse", "replication.repair_interval=60")
+    merged = merged_slots(bank)
+    return_to_first(bank)
+    bank.partition([bank.second], [bank.third])
+    bank.run(8.0)
+    bank.heal()
+    bank.wait(lambda: bank.is_ready(bank.first))
+    bank.transfer(bank.first, 1, 2, 5)
+    assert (bank.balances(bank.first), merged) == ([70, 125, 105], [])
+
+
+@both
+@pytest.mark.parametrize("fault", ["dies", "is cut off", "misses the change"])
+def test_a_node_that_fails_during_its_handover_gets_a_failover(sharding, fault):
+    bank = Bank(sharding, "replication.repair_interval=60")
+    lead_from(bank, bank.third)
+    merged, log = merged_slots(bank), bank.world.log
+    log.lagging.add(bank.first)
+    step_down(bank, bank.first)
+    # Only the last replica gets the first transfer, and none the second.
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.run(0.1)
+    bank.stall(bank.third)
+    bank.transfer(bank.first, 0, 2, 1)
+    if fault == "is cut off":
+        bank.partition([bank.first], [bank.second, bank.third])
+    elif fault == "dies":
+        bank.kill(bank.first, durable=True)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    assert bank.balances(bank.second) == [70, 125, 105]
+    if fault in ("is cut off", "misses the change"):
+        for feed in replication(bank, bank.first).replicator.feeds.values():
+            feed.window.max_count = 200
+        replication(bank, bank.first).groups.start()
+        bank.heal()
+        bank.run(1.0)
+    log.lagging.clear()
+    if fault == "dies":
+        bank.start(bank.first)
+    await_balances(bank, [70, 125, 105])
+    assert not merged
+
+
+def test_the_branch_of_a_node_that_has_missed_its_step_down_is_discarded():
+    bank = Bank("on", "replication.repair_interval=60")
+    lead_from(bank, bank.second)
+    log = bank.world.log
+    # Its messages still arrive.
+    bank.partition([bank.first, bank.second], [bank.third], one_way=True)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.wait(lambda: bank.node(bank.third).sharding.ring.suspects == {bank.first, bank.second})
+    log.lagging.add(bank.third)
+    log.append(MemberLevel(bank.third, 1, level=False))
+    bank.transfer(bank.third, 1, 2, 5)
+    bank.heal()
+    bank.run(2.0)
+    assert bank.balances(bank.first) == [70, 130, 100]
+
+
+def independent_key_of(bank, number):
+    primaries = bank.node(number).sharding.ring.committed.primaries
+    return next(key for key in (b"free%d" % each for each in count()) if primaries[slot_of(key)] == number)
+
+
+def test_two_branches_do_not_wait_for_each_other():
+    bank = Bank("on", "replication.repair_interval=60")
+    nodes = bank.replicas
+    tagged = {number: b"{%b}x" % bank.key_of(number) for number in nodes}
+    independent = {number: independent_key_of(bank, number) for number in nodes}
+    bank.partition(nodes[:1], nodes[1:])
+    bank.partition(nodes[1:2], nodes[2:])
+    bank.wait(lambda: all(len(bank.node(number).sharding.ring.suspects) == 2 for number in nodes))
+    for writer, owner in (nodes[1:], nodes[:0:-1]):
+        assert [bank.ask(writer, "SET", key, 1) for key in (tagged[owner], independent[owner])] == [b"OK"] * 2
+    bank.heal()
+    bank.wait(lambda: all(replication(bank, number).copies.is_settled for number in nodes), seconds=8)
+    bank.run(1.0)
+    for number in nodes:
+        store = bank.node(number).keyspace.stores["default"]
+        assert [store.peek(each[owner]) for each in (tagged, independent) for owner in nodes[1:]] == [None, None, b"1", b"1"]
+
+
+@both
+def test_a_late_unit_of_the_old_primary_has_whole_transactions_of_the_new_one(sharding):
+    bank = Bank(sharding, "replication.repair_interval=60")
+    lead_from(bank, bank.second)
+    old, new = (replication(bank, number).replicator for number in (bank.first, bank.second))
+    bank.stall(bank.third)
+    new.feeds[bank.third].window.max_count = 0
+    new.poke()
+    bank.transfer(bank.first, 0, 1, 30)
+    step_down(bank, bank.first)
+    assert bank.successor() == bank.second
+    bank.transfer(bank.second, 1, 2, 5)
+    bank.wait(lambda: bank.balances(bank.first) == [70, 125, 105])
+    old.feeds[bank.third].window.max_count = 200
+    old.poke()
+    bank.wait(lambda: bank.balances(bank.third)[0] == 70, step=0.001)
+    assert bank.balances(bank.third) == [70, 125, 105]
+
+
+def test_only_a_node_that_returns_starts_comparisons():
+    bank = Bank("on")
+    bank.kill(3)
+    bank.wait(lambda: not bank.state.members[3].is_alive)
+    bank.run(0.1)
+    anti_entropy = replication(bank, 1).anti_entropy
+    with patch.object(anti_entropy, "sync", wraps=anti_entropy.sync) as sync:
+        bank.start(3)
+        await_in_sync(bank, 3)
+    assert not sync.called

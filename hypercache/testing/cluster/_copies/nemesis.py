@@ -91,7 +91,7 @@ class CopiesNemesis(ClusterNemesis):
 
     def _stop(self) -> None:
         victim = self._victim()
-        if victim is not None and not (self._scenario.singly and self._world.wires.cut):
+        if victim is not None:
             self._stop_and_start(victim, self._random.choice((0.05, self._duration())))
 
     def _upgrade(self) -> None:

@@ -99,11 +99,9 @@ class Outages:
         for explanation in (*({each} for each in down | world.log.lagging), *world.wires.cut):
             outage.has_fault = True
             outage.culprits.intersection_update(explanation)
-        is_leaving_blind = any(host.is_stopping and host.number in pair for host in hosts for pair in world.wires.cut)
         complications = {
             "several nodes fail": not outage.culprits,
             "slots move": outage.has_plan,
-            "a node is cut off during its handover": is_leaving_blind,
             "there is one replica": self._scenario.replicas == 1,
             "there are two nodes": min(len(state.voters), len(state.ring)) < _VOTERS_MIN_COUNT,
         }
