@@ -154,7 +154,7 @@ def test_a_failover_that_needs_the_vote_of_a_sick_node_says_so(net: Network, fau
 
 @pytest.mark.parametrize("fault", ["full", "hung"])
 @pytest.mark.parametrize("absence", ["kill", "cut"])
-def test_a_voter_that_returns_restores_the_majority_beside_a_sick_node(net: Network, fault: str, absence: str) -> None:
+def test_a_voter_that_returns_restores_the_majority_while_a_node_is_sick(net: Network, fault: str, absence: str) -> None:
     nodes, keys = start(net)
     assert ask(nodes[0], "default", "HYPERCACHE.STORE", "SET", "async", "SHARDING", "off") == b"OK"
     break_disk(nodes[1], fault, "raft")

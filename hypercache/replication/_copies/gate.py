@@ -138,6 +138,8 @@ class CopyGate:
         A replica refuses the writes of a branch until the primary has decided, and this node's other changes would wait behind
         them. Outside a unit, a key could be taken for independent: the comparison first sends those with its name as their tag.
         """
+        if is_unit and self._copies.is_settled:
+            return False
         if not self._copies.stores or self._branches.is_cut_off or merges_all_writes(store):
             return False
         copies, slot = self._copies.of(store.name), slot_of(key)

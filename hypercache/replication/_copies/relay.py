@@ -49,6 +49,8 @@ class Relay:
         if replicator.changes.script_suspended():
             return refusal
         self._journal()
+        for member in sorted(replicator.peers.keys() - {node_id}):
+            self._anti_entropy.resync_if_lacking(member)
         acks = ReplicaAcks(self._anti_entropy)
 
         def is_confirmed() -> bool:

@@ -151,7 +151,9 @@ class AntiEntropy:
             self._missed[node_id] = view.tables
         if overflowed or node_id in self._unsynced:
             self._unsynced[node_id] = view.tables
-        if not known and not {node_id, view.own_id} <= self.replicator.ring.committed.live:
+        # Only a sync that this node starts ends `lacks_changes`.
+        both, live = {node_id, view.own_id}, self.replicator.ring.committed.live
+        if not known and (both & view.syncing or not (both <= live or node_id in self._unsynced)):
             return
         if not known and not overflowed and node_id < view.own_id:
             return

@@ -377,6 +377,6 @@ class HandoverLagResponse(Message, frozen=True, gc=False):
 
     TYPE = 0x56
     PARTS = (flag("has_sent_all"), length("unfinished", 2), blob("unfinished"), rest("lagging"))
-    has_sent_all: bool  # as `HandoverResponse.told`
+    has_sent_all: bool  # as the flag of `HandoverResponse`
     unfinished: bytes  # the members that the sender was still waiting for when it lost the slots
     lagging: bytes  # the other members in sync that may lack changes; an acknowledged position is 0 if it is unknown

@@ -357,3 +357,29 @@ def test_only_a_node_that_returns_starts_comparisons():
         bank.start(3)
         await_in_sync(bank, 3)
     assert not sync.called
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_a_merge_does_not_wait_for_ever_for_a_replica_whose_outbox_has_once_overflowed(is_planned):
+    bank = Bank("on", "replication.outbox=10", "replication.repair_interval=60")
+    lead_from(bank, bank.second)
+    second, tag = replication(bank, bank.second), bank.key_of(bank.second)
+    if is_planned:
+        stop_gracefully(bank, bank.first)
+        bank.wait(lambda: bank.first not in bank.running())
+    else:
+        bank.kill(bank.first)
+        bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+    for number in range(20):
+        assert bank.ask(bank.second, "SET", b"{%b}%d" % (tag, number), 1) == b"OK"
+    assert second.replicator.feeds[bank.first].overflowed
+    bank.start(bank.first)
+    await_in_sync(bank, bank.first)
+    assert second.anti_entropy.lacks_changes(bank.first) == is_planned
+    bank.partition([bank.third], [bank.first, bank.second])
+    bank.wait(lambda: not bank.state.members[bank.third].is_alive)
+    key = independent_key_of(bank, bank.second)
+    assert bank.ask(bank.third, "SET", key, 1) == b"OK"
+    bank.heal()
+    await_in_sync(bank, bank.third)
+    assert bank.node(bank.first).keyspace.stores["default"].peek(key) == b"1"
