@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hypercache.changes.apply import Applier
-from hypercache.cluster_state.commands import SetMemberState, SetWeight, proposal
+from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWeight, proposal
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import FeedError
 from hypercache.external_replicas.encoder import RedisEncoder
@@ -168,6 +168,16 @@ def test_handover_that_times_out_causes_a_full_copy(monkeypatch):
     monkeypatch.setattr("hypercache.replication.sync.handover._SUSPICIONS_COUNT", 0)
     cluster, replica = unfinished_handover(monkeypatch)
     cluster.wait(lambda: replica.full_copies == 2, 2)
+
+
+def test_handover_that_ends_in_a_failover_causes_a_full_copy():
+    cluster = sharded(3)
+    replica, log = following(cluster), cluster.world.log
+    log.lagging.add(2)
+    log.append(MemberLevel(2, 1, level=False))
+    cluster.wait(lambda: 2 in cluster.node(1).sharding.replication.failover.failed)
+    log.lagging.clear()
+    cluster.wait(lambda: replica.full_copies == 2, 5)
 
 
 def test_handover_from_a_primary_that_fails_causes_a_full_copy(monkeypatch):

@@ -93,7 +93,7 @@ class Copies:
         ring.changed.subscribe(lambda old, new: self.refresh())
         groups.changed.subscribe(self.refresh)
         groups.handed_over.subscribe(self._on_handed_over)
-        failover.begun.subscribe(self.refresh)
+        failover.begun.subscribe(lambda node_id: self.refresh())
         # The groups begin to serve in their own callback.
         failover.finished.insert(0, self._on_failover)
         anti_entropy.completed.subscribe(self._on_compared)

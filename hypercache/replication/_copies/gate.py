@@ -83,7 +83,7 @@ class CopyGate:
         self._merges_partitions = merges_partitions
         self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
         copies.changed.subscribe(self.screen_all)
-        failover.begun.subscribe(self.screen_all)
+        failover.begun.subscribe(self._screen)
         copies.reports.received.subscribe(self._screen)
 
     # Members

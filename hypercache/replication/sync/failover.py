@@ -85,7 +85,7 @@ class Failover:
         failed: the members that have failed, by node id.
         boot_of: returns a member's committed boot number, or None without a control plane.
         is_awaited: returns whether a handover waits for a member.
-        begun: called when a failover has begun between two ring changes.
+        begun: called with a member's id when its failover has begun between two ring changes.
         finished: callbacks, called with a failed member's id and whether this node is in sync, once its slots may be served.
         on_behind: called when `is_behind` becomes True.
         supplied_keys: number of keys sent to replicas that lacked them.
@@ -106,7 +106,7 @@ class Failover:
         self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
         self.is_awaited: Callable[[int], bool] = lambda node_id: False
-        self.begun: Listeners[[]] = Listeners()
+        self.begun: Listeners[[int]] = Listeners()
         self.failed: dict[int, FailedNode] = {}
         self.boot_of = boot_of
         self.finished: list[Callable[[int, bool], None]] = []
@@ -204,7 +204,7 @@ class Failover:
         view = self._stepped_down.pop(node_id, None)
         if view is not None:
             self._begin(node_id, view)
-            self.begun()
+            self.begun(node_id)
         return view is not None
 
     def _begin(self, node_id: int, before: View) -> None:

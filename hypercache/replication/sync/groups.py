@@ -112,13 +112,14 @@ class SyncGroups:
         self._holding_unsharded = False
         self._rings: dict[str, StoreRing] = {}
         self._separate: dict[str, Group] = {}
-        # Handover counters of the groups that have ended.
+        # Handover counters of the groups that have ended, and of the handovers that a failover has replaced.
         self._taken = self._given_up = 0
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
         ring.changed.subscribe(self._ring_changed)
         shared = StoreRing(ring, "", ring.view)
         ring.changed.subscribe(lambda old, new: shared.update())
         self.sharded = self._new_group(shared, None)
+        failover.begun.subscribe(self._count_given_up)
         failover.finished.append(self._failed_over)
         failover.is_awaited = lambda node_id: any(group.handover.succeeds(node_id) for group in self._all())
 
@@ -322,6 +323,9 @@ class SyncGroups:
         group = self._separate[name]
         is_steady = old.pending is None and old.own_id in old.live and name not in old.stores and name not in new.stores
         return is_steady and group.handover.waiting is None and not group.catch_up.behind
+
+    def _count_given_up(self, node_id: int) -> None:
+        self._given_up += sum(group.handover.by_source().get(node_id, 0).bit_count() for group in self._all())
 
     def _failed_over(self, node_id: int, in_sync: bool) -> None:
         for group in self._all():
