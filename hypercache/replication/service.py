@@ -150,6 +150,7 @@ class Replication:
             boot_of=boot_of,
             has_branch=lambda: self.copies.has_branch(),
             has_histories=lambda: self.copies.is_enabled,
+            is_awaited=lambda node_id: self.groups.succeeds(node_id),
         )
         self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
         self.anti_entropy = AntiEntropy(
@@ -174,6 +175,7 @@ class Replication:
             requests_lag=lambda: self.copies.is_enabled,
             suspicion_seconds=suspicion_seconds,
         )
+        self.failover.begun.subscribe(self.groups.count_given_up)
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
         )

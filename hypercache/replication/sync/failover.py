@@ -79,12 +79,12 @@ class Failover:
     """Runs a failover for each member that fails while this node is in sync.
 
     ``has_branch`` returns whether this node has writes of its own in the slots of other primaries. It then counts as torn, unless
-    it is the only replica with a position. ``has_histories`` returns whether the cluster has feature level 6.
+    it is the only replica with a position. ``has_histories`` returns whether the cluster has feature level 6, and
+    ``is_awaited`` whether a handover waits for a member.
 
     Attributes:
         failed: the members that have failed, by node id.
         boot_of: returns a member's committed boot number, or None without a control plane.
-        is_awaited: returns whether a handover waits for a member.
         begun: called with a member's id when its failover has begun between two ring changes.
         finished: callbacks, called with a failed member's id and whether this node is in sync, once its slots may be served.
         on_behind: called when `is_behind` becomes True.
@@ -101,11 +101,12 @@ class Failover:
         boot_of: Callable[[int], int | None],
         has_branch: Callable[[], bool] = bool,
         has_histories: Callable[[], bool] = bool,
+        is_awaited: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self._has_branch = has_branch
         self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
-        self.is_awaited: Callable[[int], bool] = lambda node_id: False
+        self._is_awaited = is_awaited
         self.begun: Listeners[[int]] = Listeners()
         self.failed: dict[int, FailedNode] = {}
         self.boot_of = boot_of
@@ -183,7 +184,7 @@ class Failover:
                 self._decide(failed)
         self._stepped_down = {node_id: view for node_id, view in self._stepped_down.items() if node_id not in after.live}
         if own in before.live and own in after.live:
-            for node_id in filter(self.is_awaited, sorted(self._stepped_down.keys() - after.syncing)):
+            for node_id in filter(self._is_awaited, sorted(self._stepped_down.keys() - after.syncing)):
                 self._begin(node_id, self._stepped_down.pop(node_id))
             # A member without a stream runs an older release.
             for node_id in sorted((before.live - after.live) & self._inbound.by_node.keys()):

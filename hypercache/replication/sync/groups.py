@@ -119,9 +119,7 @@ class SyncGroups:
         shared = StoreRing(ring, "", ring.view)
         ring.changed.subscribe(lambda old, new: shared.update())
         self.sharded = self._new_group(shared, None)
-        failover.begun.subscribe(self._count_given_up)
         failover.finished.append(self._failed_over)
-        failover.is_awaited = lambda node_id: any(group.handover.succeeds(node_id) for group in self._all())
 
     def of(self, name: str) -> Group:
         """Return a store's group."""
@@ -163,6 +161,14 @@ class SyncGroups:
         """Like `Failover.has_received`. A member that steps down may still send its changes during the handover of a store."""
         has_them = self._failover.has_received(node_id, position)
         return None if has_them is False and self.waiting_of(name) is not None else has_them
+
+    def succeeds(self, node_id: int) -> bool:
+        """Return True if `Handover.succeeds` is true in any group."""
+        return any(group.handover.succeeds(node_id) for group in self._all())
+
+    def count_given_up(self, node_id: int) -> None:
+        """Add the slots that wait for a member to `given_up`, because a failover replaces their handover."""
+        self._given_up += sum(group.handover.by_source().get(node_id, 0).bit_count() for group in self._all())
 
     def unfinished(self, successor: int) -> set[int]:
         """Return `Handover.unfinished` of all groups."""
@@ -323,9 +329,6 @@ class SyncGroups:
         group = self._separate[name]
         is_steady = old.pending is None and old.own_id in old.live and name not in old.stores and name not in new.stores
         return is_steady and group.handover.waiting is None and not group.catch_up.behind
-
-    def _count_given_up(self, node_id: int) -> None:
-        self._given_up += sum(group.handover.by_source().get(node_id, 0).bit_count() for group in self._all())
 
     def _failed_over(self, node_id: int, in_sync: bool) -> None:
         for group in self._all():
