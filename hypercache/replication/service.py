@@ -162,6 +162,7 @@ class Replication:
             awaited=self._awaited,
             holds_back=self.recorded_failovers.holds_back,
             is_unattached=lambda: self.copies.is_unattached(),
+            relays_merges=lambda: self.copies.is_enabled,
         )
         self.groups = SyncGroups(
             self.replicator.ring,
