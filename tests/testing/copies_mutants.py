@@ -6,7 +6,6 @@ from typing import Any
 from unittest.mock import patch
 
 from hypercache.changes.stamps import origin_of
-from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._copies import gate
 from hypercache.replication._copies.rule import Copy
@@ -42,11 +41,6 @@ def only_keys_with_braces_share_a_transaction() -> list[Any]:
 @mutant
 def the_expiry_of_a_stale_write_is_merged() -> list[Any]:
     return _only_the_senders_stamps_are_judged()
-
-
-@mutant
-def a_sick_node_serves_although_it_misses_its_step_down() -> list[Any]:
-    return [patch.object(DiskMonitor, "_check_view", lambda self: None)]
 
 
 @mutant

@@ -7,10 +7,12 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWeight
 from hypercache.cluster_state.state import MemberState
 from hypercache.replication.sync.failover import Failover, Outcome
 from hypercache.slots import flags_of, slot_of
+from hypercache.testing.cluster._device import DiskFault
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.medium]
@@ -383,3 +385,18 @@ def test_a_merge_does_not_wait_for_ever_for_a_replica_whose_outbox_has_once_over
     bank.heal()
     await_in_sync(bank, bank.third)
     assert bank.node(bank.first).keyspace.stores["default"].peek(key) == b"1"
+
+
+@pytest.mark.parametrize("has_planted_fault", [False, True])
+def test_a_sick_node_that_misses_its_step_down_stops_serving_before_its_successor_begins(monkeypatch, has_planted_fault):
+    if has_planted_fault:
+        monkeypatch.setattr(DiskMonitor, "_check_view", lambda self: None)
+    bank = Bank("on")
+    lead_from(bank, bank.third)
+    bank.world.hosts[bank.first].set_disk_faults(raft=DiskFault.FULL)
+    bank.world.log.append(SetWeight(bank.second, bank.state.members[bank.second].vnodes))
+    bank.run(0.1)
+    bank.world.log.lagging.add(bank.first)
+    bank.successor()
+    owned = bank.node(bank.first).keyspace.stores["default"].owned
+    assert bool(owned[slot_of(bank.accounts[0].encode())]) == has_planted_fault
