@@ -1,4 +1,4 @@
-"""Planted faults, most of them from earlier releases. The general check must find each."""
+"""Planted faults from earlier releases. The general check must find each."""
 
 from __future__ import annotations
 
