@@ -28,6 +28,7 @@ from hypercache.replication.stream._assumed_bases import AssumedBases
 from hypercache.replication.stream._begun_requests import BegunRequests
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND, SWAP_HINTS_MAX_COUNT
 from hypercache.replication.stream._plan_cache import PlanCache
+from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
@@ -722,7 +723,7 @@ class RingReplicator(Sink):
         self.lost(node_id, view, self.lost_ms)
 
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
-        feed = self._new_feed(extended, _RingMember(self, self._keyspace, node_id, extended=extended))
+        feed = self._new_feed(extended, RingMember(self, self._keyspace, node_id, extended=extended))
         flush, settled = partial(self._poke_for, node_id), partial(self._settled, node_id)
         return PeerFeed(
             node_id,
@@ -818,57 +819,3 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> Mapping
             group = found[targets] = {}
         group[key] = change
     return found
-
-
-def _version_of(store: Store, key: bytes) -> int:
-    """Return the stamp of a key's record or tombstone, or 0."""
-    return store.table.stamp_of(key) or store.tombstone(key)
-
-
-class _RingMember:
-    """The `Recipient` of one of a replicator's feeds."""
-
-    def __init__(self, replicator: RingReplicator, keyspace: Keyspace, node_id: int, *, extended: bool) -> None:
-        self._replicator = replicator
-        self._keyspace = keyspace
-        self._node_id = node_id
-        self._extended = extended
-
-    def needs_key(self, store: str, key: bytes) -> bool:
-        view = self._replicator.ring.view.of(store)
-        source = self._keyspace.stores[store]
-        count = self._replicator.replicas_of(source)
-        slot = slot_of(key)
-        if self._node_id not in view.targets(slot, count):
-            return False
-        feed = self._replicator.peers[self._node_id].feed
-        if isinstance(feed, UnitFeed) and self._replicator.keeps_back(self._node_id, source, key, feed.sends_units):
-            return False
-        # A key that is missing because this node dropped its slot must not be replicated as a deletion, even if the slot is back.
-        is_complete = view.holds(slot, count) and not self._replicator.has_dropped_queued_keys(self._node_id)
-        return is_complete or source.record(key) is not None or bool(source.tombstone(key))
-
-    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
-        source, view = self._keyspace.stores[store], self._replicator.ring.view.of(store)
-        primaries = view.primaries_by(self._replicator.replicas_of(source))
-        # The slots in which the new primary has written one of the keys again.
-        slots = {slot_of(key) for key in keys if origin_of(_version_of(source, key)) == primaries[slot_of(key)]}
-        writers = {primaries[slot] for slot in slots} - {view.own_id, self._node_id}
-        later = (key for node_id in sorted(writers) for key in self._replicator.unsettled_keys(node_id).get(store, ()))
-        return sorted(key for key in later if view.unsharded or slot_of(key) in slots)
-
-    def needs_whole_units(self) -> bool:
-        link = self._replicator.link_to(self._node_id)
-        greeting = None if link is None else link.greeting
-        return greeting is not None and greeting.has_large_units and self._node_id in self._replicator.ring.committed.live
-
-    def is_resyncing(self) -> bool:
-        return self._replicator.is_resyncing(self._node_id)
-
-    def reference_to(self, value: bytes) -> bytes | None:
-        peer = self._replicator.peers.get(self._node_id)
-        return None if peer is None or peer.link is None else peer.link.kept.reference_to(value)
-
-    def on_full(self, store: str, count: int) -> None:
-        if self._extended:
-            self._replicator.evict_for(self._node_id, store, count)
