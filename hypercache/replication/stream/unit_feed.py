@@ -293,8 +293,9 @@ class UnitFeed(Feed):
             self.drop_relocations()
             if self._mode is not _Mode.UNITS:
                 return
-        for name in stores if self.checks_keys else ():
-            # The unit has the current records, so it needs the rest of the transactions that have written them.
+        # The unit has the current records, so it needs the rest of the transactions that have written them. A recipient that was
+        # written for 0.5.0 cannot name those.
+        for name in stores if self.checks_keys and hasattr(self.recipient, "related_keys") else ():
             if (queued := self.outbox.keys_of(name)) and (related := self.recipient.related_keys(name, queued)):
                 self.outbox.add_copies(name, related)
         relocations, self._relocations = self._relocations, Relocations()

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import FLUSH_COMMAND, Feed
 from hypercache.replication.stream.recipient import NullRecipient
 from hypercache.replication.stream.replicator import RingReplicator
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Keyspace, Store
 from hypercache.values import encoded, type_of
@@ -298,6 +300,18 @@ def test_key_whose_slot_has_moved_is_not_sent(checks_keys: bool, sent: list[byte
     source.store.put(b"moved", b"v")
     source.feed.checks_keys = checks_keys
     assert [each[1] for each in source.produce()] == sent
+
+
+def test_unit_feed_accepts_the_recipient_of_earlier_releases() -> None:
+    names = ("needs_key", "needs_whole_units", "is_resyncing", "reference_to", "on_full")
+    recipient = SimpleNamespace(**{name: getattr(NullRecipient(), name) for name in names})
+    source = Source()
+    feed = source.feed = UnitFeed(source.keyspace.stores, max_frame=1 << 20, recipient=recipient)
+    feed.supported = feed.checks_keys = True
+    source.store.put(b"key", b"its value")
+    source.drain()
+    _, frames = feed.next_unit(NOW_MS, 1, 0, lambda count: 1)
+    assert b"its value" in b"".join(map(joined, frames))
 
 
 def test_replicator_accepts_the_feed_factory_of_earlier_releases() -> None:
