@@ -70,6 +70,7 @@ class NodeService(Role):
             timer=context.timer,
             excess_bytes=parts.server.process.excess_bytes,
             is_suspended=lambda: bool(self.clients.server.scheduler.suspended),
+            clients_count=lambda: len(self.clients),
         )
         parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick, self._reclaimer.tick)
         if getattr(reactor, "alone", False):

@@ -26,9 +26,15 @@ class Node:
     def __init__(self, due: int = 0) -> None:
         self.clock, self.keyspace = Clock(), make_keyspace()
         self.due, self.checks, self.measurements, self.is_suspended = due, 0, 0, False
+        self.clients = 0
         self.keyspace.defragmenter.steps = self.steps
         self.reclaimer = MemoryReclaimer(
-            self.keyspace, self.clock, timer=count().__next__, excess_bytes=self.excess, is_suspended=lambda: self.is_suspended
+            self.keyspace,
+            self.clock,
+            timer=count().__next__,
+            excess_bytes=self.excess,
+            is_suspended=lambda: self.is_suspended,
+            clients_count=lambda: self.clients,
         )
         self.reclaimer.startService()
 
@@ -87,3 +93,12 @@ def test_an_idle_node_sets_no_timer_and_stops_measuring_its_size() -> None:
     node.run_for(HEAP_TRIM_WINDOW_SECONDS)
     node.reclaimer.tick()
     assert (node.measurements, node.clock.getDelayedCalls()) == (measurements, [])
+
+
+def test_the_memory_of_departed_clients_is_trimmed_although_no_data_has_changed() -> None:
+    node = Node()
+    node.clients = 10_000
+    node.run_for(2 * HEAP_TRIM_WINDOW_SECONDS)
+    node.clients = node.measurements = 0
+    node.run_for(HEAP_TRIM_WINDOW_SECONDS)
+    assert node.measurements

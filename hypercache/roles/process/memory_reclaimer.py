@@ -36,6 +36,7 @@ class MemoryReclaimer(Service):
         timer: returns seconds, for the length of a step.
         excess_bytes: returns the resident memory beyond the data and the size of the empty node.
         is_suspended: returns whether a suspended script is using the stores.
+        clients_count: returns the number of connected clients, whose buffers are on the heap too.
     """
 
     name = "memory reclaimer"
@@ -48,17 +49,19 @@ class MemoryReclaimer(Service):
         timer: Callable[[], float],
         excess_bytes: Callable[[], int],
         is_suspended: Callable[[], bool],
+        clients_count: Callable[[], int] = lambda: 0,
     ) -> None:
         self._keyspace = keyspace
         self._clock = clock
         self._timer = timer
         self._excess_bytes = excess_bytes
         self._is_suspended = is_suspended
+        self._clients_count = clients_count
         self._steps: Generator[None] | None = None
         self._next_step: IDelayedCall | None = None
         self._check_at = self._trim_at = 0.0
-        # The size of the data at the last check for trimming, and until when its last change justifies trimming.
-        self._used_bytes = 0
+        # The size of the data and the number of clients at the last check, and until when their last change justifies trimming.
+        self._load = (0, 0)
         self._trims_until = 0.0
 
     def stopService(self) -> None:
@@ -98,13 +101,13 @@ class MemoryReclaimer(Service):
             yield from self._trim_heap()
 
     def _trim_heap(self) -> Iterator[None]:
-        """Trim the heap if the process is too large. The cause may be another, so give up some time after the data has changed."""
+        """Trim the heap if the process is too large. The cause may be another, so give up some time after the load has changed."""
         from hypercache.core._compiled import HeapTrim
 
         now, used = self._clock.seconds(), self._keyspace.used_bytes()
         self._trim_at = now + HEAP_TRIM_INTERVAL_SECONDS
-        if used != self._used_bytes:
-            self._used_bytes, self._trims_until = used, now + HEAP_TRIM_WINDOW_SECONDS
+        if (load := (used, self._clients_count())) != self._load:
+            self._load, self._trims_until = load, now + HEAP_TRIM_WINDOW_SECONDS
         excess = self._excess_bytes() if now < self._trims_until else 0
         if excess > max(HEAP_TRIM_MIN_BYTES, used * HEAP_TRIM_THRESHOLD_PERCENT // 100):
             # Gaps that an earlier pass has returned count towards the limit too.
