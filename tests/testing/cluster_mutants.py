@@ -26,10 +26,11 @@ from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication.quorum.model.leases import Durations, Ledger
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.ring_view import RingView
+from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.peer_feed import PeerFeed
-from hypercache.replication.stream.replicator import RingReplicator, _RingMember
+from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.stream.request_writer import RequestWriter
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
@@ -171,7 +172,7 @@ def a_replaced_primary_acknowledges_a_long_script() -> list[Any]:
 
 @mutant
 def a_large_transaction_is_replicated_change_by_change() -> list[Any]:
-    return [patch.object(_RingMember, "needs_whole_units", lambda *given: False)]
+    return [patch.object(RingMember, "needs_whole_units", lambda *given: False)]
 
 
 @mutant
