@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.logger import LogLevel, globalLogPublisher
+from twisted.python.failure import Failure
 
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import (
@@ -447,6 +448,23 @@ def test_one_proposal_is_in_flight_at_a_time() -> None:
     group.proposed[0].callback(b"what no machine answers")
     clock.advance(BEAT_SECONDS)
     assert len(group.proposed) == 2
+    reconciler.stop()
+
+
+@pytest.mark.parametrize("result", [b"what no machine answers", Failure(OutcomeUnknownError("lost"))], ids=["answered", "failed"])
+@pytest.mark.parametrize("is_skipped", [False, True])
+def test_check_that_a_proposal_delayed_runs_when_the_proposal_ends(result: Any, is_skipped: bool) -> None:
+    clock, group = Clock(), LoneGroup()
+    group.settle()
+    group.fails = False
+    reconciler = lone_reconciler(group, clock)
+    reconciler.start()
+    if is_skipped:
+        reconciler.schedule_check()
+        clock.advance(0)
+    group.proposed[0].callback(result)
+    clock.advance(0)
+    assert len(group.proposed) == 1 + is_skipped
     reconciler.stop()
 
 

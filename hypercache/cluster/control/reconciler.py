@@ -175,6 +175,7 @@ class Reconciler:
         self._down_since: dict[int, float] = {}
         self._draining_since: dict[int, float] = {}
         self._busy = False
+        self._has_skipped_check = False  # whether the leader's last check found a proposal in progress
         self._proposed: Command | None = None  # the latest proposal
         self._has_proposed_sync = False
         self._last_warning = ""
@@ -495,6 +496,7 @@ class Reconciler:
         draining = (node_id for node_id, member in state.members.items() if _is_draining(state, member))
         self._draining_since = {node_id: self._draining_since.get(node_id, now) for node_id in draining}
         self._reports = {key: report for key, report in self._reports.items() if key[1] in state.members}
+        self._has_skipped_check = self._busy
         if self._busy:
             return
         update = self._member_update(state) or self._data.sick_step_down() or self._own_update(state)
@@ -539,11 +541,19 @@ class Reconciler:
         self._has_proposed_sync |= isinstance(command, FoundCluster) or (isinstance(command, MemberLevel) and command.level)
         propose = partial(self._group.propose, proposal(command))
         result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
+        result.addBoth(self._end_proposal)
         result.addCallback(self._on_result, command)
         result.addErrback(self._failed, command)
 
-    def _on_result(self, result: bytes, command: Command) -> None:
+    def _end_proposal(self, result: bytes | Failure) -> bytes | Failure:
         self._busy = False
+        if self._has_skipped_check:
+            # A failover may be waiting for it.
+            self._has_skipped_check = False
+            self.schedule_check()
+        return result
+
+    def _on_result(self, result: bytes, command: Command) -> None:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
@@ -563,7 +573,6 @@ class Reconciler:
 
     def _failed(self, failure: Failure, command: Command) -> None:
         """Log a failed proposal. The next check sees whether it was committed."""
-        self._busy = False
         failure.trap(HyperCacheError)
         self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {failure.getErrorMessage()}")
 
