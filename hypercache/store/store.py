@@ -557,6 +557,10 @@ class Store:
         value, deadline, stamp = found
         return Record(value, deadline, stamp)
 
+    def last_stamp(self, key: bytes) -> int:
+        """Return the stamp of a key's record, or else its `tombstone`. An expired record counts until it is removed."""
+        return self.table.stamp_of(key) or self.tombstone(key)
+
     def tombstone(self, key: bytes) -> int:
         """Return the stamp of a key's deletion, or of its slot's floor if that covers it; 0 if none is known."""
         tombstones = self._tombstones

@@ -335,7 +335,7 @@ class CopiedStore:
         for key, stamp in newer.items():
             store.observe(stamp)
             # A key without a record or a tombstone is deleted with a new stamp anyway.
-            if 0 < (store.table.stamp_of(key) or store.tombstone(key)) <= stamp:
+            if 0 < store.last_stamp(key) <= stamp:
                 store.supersede(key, stamp)
         return list(newer)
 

@@ -105,7 +105,7 @@ def note_deadlines(store: Store, deadlines: Mapping[bytes, Change]) -> None:
 def stamp_of(store: Store, key: bytes) -> int:
     """Return the stamp of a record or tombstone; 0 for neither."""
     # Keys in a quorum store expire only by a write, so the table is authoritative.
-    return store.table.stamp_of(key) or store.tombstone(key)
+    return store.last_stamp(key)
 
 
 def digest_of(store: Store, slot: int) -> int:

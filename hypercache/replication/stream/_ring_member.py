@@ -12,12 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.store import Keyspace, Store
-
-
-def _version_of(store: Store, key: bytes) -> int:
-    """Return the stamp of a key's record or tombstone, or 0."""
-    return store.table.stamp_of(key) or store.tombstone(key)
+    from hypercache.store import Keyspace
 
 
 class RingMember:
@@ -47,7 +42,7 @@ class RingMember:
         source, view = self._keyspace.stores[store], self._replicator.ring.view.of(store)
         primaries = view.primaries_by(self._replicator.replicas_of(source))
         # The slots in which the new primary has written one of the keys again.
-        slots = {slot_of(key) for key in keys if origin_of(_version_of(source, key)) == primaries[slot_of(key)]}
+        slots = {slot_of(key) for key in keys if origin_of(source.last_stamp(key)) == primaries[slot_of(key)]}
         writers = {primaries[slot] for slot in slots} - {view.own_id, self._node_id}
         later = (key for node_id in sorted(writers) for key in self._replicator.unsettled_keys(node_id).get(store, ()))
         return sorted(key for key in later if view.unsharded or slot_of(key) in slots)
