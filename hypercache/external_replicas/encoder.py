@@ -62,6 +62,7 @@ _FIELDS_PER_COMMAND_COUNT: Final = 1000
 """Lua's ``unpack`` takes at most about 8,000 values."""
 
 _STEP_KEYS_COUNT: Final = 1024
+_BATCH_BYTES: Final = 64 * KIB
 _STRING_VERSION_MIN_BYTES: Final = 64 * KIB
 """The version of a shorter string is kept only once it was changed in place. Most are only ever overwritten."""
 
@@ -111,6 +112,24 @@ def _drained(pieces: deque[bytes]) -> Iterator[bytes]:
         yield pieces.popleft()
 
 
+class _Batches:
+    """Encoded commands, joined as they are added. No single step then joins or frees millions of them."""
+
+    def __init__(self) -> None:
+        self._full: list[bytes] = []
+        self._last = bytearray()
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain(self._full, [bytes(self._last)] if self._last else ())
+
+    def extend(self, commands: Iterable[bytes]) -> None:
+        for data in commands:
+            self._last += data
+            if len(self._last) >= _BATCH_BYTES:
+                self._full.append(bytes(self._last))
+                self._last.clear()
+
+
 class RedisEncoder:
     """The `hypercache.replication.outbound.feed.Encoder` of one replica. It knows which version of each large value that has."""
 
@@ -122,7 +141,7 @@ class RedisEncoder:
         self._forgotten: set[str] = set()  # the stores whose snapshot says nothing about the replica's versions any more
         self._left_out: defaultdict[str, set[bytes]] = defaultdict(set)
         self._unnamed_left_out = 0
-        self._after_snapshot: defaultdict[str, list[bytes]] = defaultdict(list)  # the commands that complete it
+        self._after_snapshot: defaultdict[str, _Batches] = defaultdict(_Batches)  # the commands that complete it
 
     @property
     def left_out(self) -> int:
@@ -136,9 +155,9 @@ class RedisEncoder:
     def after_snapshots(self) -> Iterator[tuple[str, bytes]]:
         """Yield the commands that add what the snapshots lack: field TTLs, and stream entries without a portable encoding."""
         while self._after_snapshot:
-            name, commands = self._after_snapshot.popitem()
-            for start in range(0, len(commands), _STEP_KEYS_COUNT):
-                yield name, b"".join(commands[start : start + _STEP_KEYS_COUNT])
+            name, batches = self._after_snapshot.popitem()
+            for data in batches:
+                yield name, data
 
     def forget(self, store: str, slots: int) -> None:
         """Send the next change of each large value of a slot set in full."""
@@ -176,13 +195,10 @@ class RedisEncoder:
             return
         if store.name not in self._forgotten and key not in self._versions[store.name]:
             self._remember_large(store, key, deadline, stamp)
-        rest: list[bytes] = []
-        yield from large_entry(key, deadline, self._large_pieces(key, large, rest))
-        if rest:
-            self._after_snapshot[store.name] += rest
+        yield from large_entry(key, deadline, self._large_pieces(key, large, self._after_snapshot[store.name]))
 
-    def _large_pieces(self, key: bytes, large: LargeValue, rest: list[bytes]) -> Iterator[Piece]:
-        """Yield the RDB encoding of a value without its field TTLs, and append the commands that set them to ``rest``."""
+    def _large_pieces(self, key: bytes, large: LargeValue, rest: _Batches) -> Iterator[Piece]:
+        """Yield the RDB encoding of a value without its field TTLs, and add the commands that set them to ``rest``."""
         if large.version.kind.values is not ExpiringHash:
             yield from encode_large(large)
             return
@@ -190,7 +206,7 @@ class RedisEncoder:
         yield rdb.encode_length(large.version.count)
         for rows in large.batches():
             commands = self._ttl_commands(key, zip(rows[::3], rows[2::3], strict=True))
-            rest += map(encoded_command, commands)
+            rest.extend(map(encoded_command, commands))
             del rows[2::3]
             yield encode_items(rows)
 
@@ -207,7 +223,7 @@ class RedisEncoder:
         if has_field_ttls(value):
             rest = self._set_field_ttls(key, value, value.deadlines)
         if rest:
-            self._after_snapshot[store.name] += map(encoded_command, rest)
+            self._after_snapshot[store.name].extend(map(encoded_command, rest))
         return rdb.file_entry(key, deadline, pieces)
 
     def _commands(self, store: Store, key: bytes, known: tuple[int, int] | None) -> list[Sequence[bytes]] | Iterator[Piece]:
@@ -245,7 +261,7 @@ class RedisEncoder:
             yield data
             return
         dump: deque[bytes] = deque()
-        rest: list[bytes] = []
+        rest = _Batches()
         checksum = size = 0
         for piece in chain(self._large_pieces(key, large, rest), [rdb.VERSION.to_bytes(2, "little")]):
             if piece:

@@ -238,6 +238,22 @@ def test_slow_replica_overflows_the_buffer_and_gets_a_full_copy(monkeypatch):
     assert_equal(cluster, replica)
 
 
+def test_field_ttls_of_a_full_copy_do_not_count_towards_the_buffer(monkeypatch):
+    monkeypatch.setattr("hypercache.replication.outbound.feed.FEED_UNIT_KEYS_COUNT", 1)
+    monkeypatch.setattr("hypercache.replication.outbound.feed.FEED_PAGE_BYTES", 1000)
+    monkeypatch.setattr("hypercache.external_replicas.encoder._BATCH_BYTES", 1000)
+    cluster = sharded(1, "resp.replica_backlog=1024", "resp.replica_buffer=10000")
+    for number in range(300):
+        assert cluster.ask(1, "HSETEX", number, "PXAT", FAR, "FIELDS", 1, "field", "value") == 1
+    replica = following(cluster, check=lambda each: each.commands or each.full_copies > 1 or each.stop_reading())
+    for number in range(3):
+        assert cluster.ask(1, "SET", f"later:{number}", "value") == b"OK"
+        cluster.run(0.1)
+    replica.resume_reading()
+    assert_equal(cluster, replica)
+    assert replica.full_copies == 1
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["on", "off"])
 @pytest.mark.parametrize("durable", [False, True], ids=["empty", "with its data"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import sys
 import threading
+import tracemalloc
 from typing import Any, Final
 
 import hiredis
@@ -368,6 +369,24 @@ def test_a_value_that_only_a_snapshot_has_is_freed_in_steps(is_read: bool) -> No
         assert len(frozen.take()) == 1
     del frozen
     assert sum(iter(store.release_one, False)) >= 5
+
+
+def test_field_ttls_of_small_hashes_are_joined_while_the_full_copy_is_read() -> None:
+    client = EngineClient()
+    for number in range(5000):
+        client.run("HSETEX", number, "EX", 1000, "FIELDS", 1, "field", "value")
+    encoder = RedisEncoder(frozenset((COMMANDS, FIELD_TTLS)), NO_CONVERTERS)
+    entries = encoder.snapshot(client.session.store, b"\1" * SLOTS)
+    while not entries.is_finished:
+        entries.read(1 << 20)
+    tracemalloc.start()
+    try:
+        batches = [data for _, data in encoder.after_snapshots()]
+        allocated = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert sum(data.count(b"HPEXPIREAT") for data in batches) == 5000
+    assert allocated < sum(map(len, batches)) / 4
 
 
 def test_field_ttls_after_a_full_copy_come_in_limited_transactions() -> None:

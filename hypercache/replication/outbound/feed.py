@@ -98,6 +98,7 @@ class OutboundFeed:
         self._queue: deque[tuple[Event | LargeChange, float]] = deque()  # each with the time of its oldest change
         self._encodings = EncodingQueue(clock)
         self._queued_bytes = self._queued_keys = 0
+        self._snapshot_bytes = 0  # the part of the queued bytes that completes the snapshots; the buffer does not limit it
         self._unconfirmed = 0  # the number of waits for a majority, during which nothing is sent
         self._changed_at: float | None = None  # of the oldest change that is in no unit
         self._next_cut_at = 0.0
@@ -274,7 +275,7 @@ class OutboundFeed:
 
     def _count_queued(self, size: int) -> None:
         # One value may exceed the limit, or it could never be sent.
-        if self._queued_bytes > self._buffer_bytes:
+        if self._queued_bytes - self._snapshot_bytes > self._buffer_bytes:
             raise FeedError(f"over {self._buffer_bytes} bytes of changes have waited at a node (resp.replica_buffer)")
         self._queued_bytes += size
 
@@ -326,6 +327,7 @@ class OutboundFeed:
                 size += len(event.data) if isinstance(event, Section) else 0
                 self._queued_keys -= event.key_count if isinstance(event, Commit) else 0
             self._queued_bytes -= size
+            self._snapshot_bytes = max(0, self._snapshot_bytes - size)
             self._answer_with(events, since)
 
     def _has_next_event(self) -> bool:
@@ -348,7 +350,8 @@ class OutboundFeed:
         first: list[Event] = []
         for name, data in self._encoder.after_snapshots():
             first += (*sections_of(name, data), Commit(0))
-            self._queued_bytes += len(data)
+            self._snapshot_bytes += len(data)
+        self._queued_bytes += self._snapshot_bytes
         self._queue.extendleft((each, now) for each in reversed(first))
         return [SnapshotEnd()]
 
