@@ -17,9 +17,10 @@ LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() ret
 
 
 def connect(port: int, db: int | str = 0, **options: Any) -> redis.Redis:
-    client = redis.Redis(port=port, single_connection_client=True, protocol=2, **options)
+    """Return a client that stays in its store if it reconnects."""
+    options.setdefault("socket_timeout", PATIENCE_SECONDS)
+    client = redis.Redis(port=port, db=db, single_connection_client=True, protocol=2, **options)
     client.response_callbacks.clear()
-    client.execute_command("SELECT", db)
     return client
 
 
@@ -61,7 +62,7 @@ def write_every_type(port: int, prefix: str, size: int, database: int | str) -> 
     """Write values of about ``size`` bytes, with and without a TTL."""
     count = min(100, max(1, size // 100))
     members = [b"%d-" % number + random.Random(number).randbytes(size // count) for number in range(count)]
-    with connect(port, database, socket_timeout=PATIENCE_SECONDS) as client:
+    with connect(port, database) as client:
         run = client.execute_command
         for name in (f"{prefix}{size}", f"{prefix}{size}-ttl"):
             run("SET", f"{name}:string", b"".join(members))

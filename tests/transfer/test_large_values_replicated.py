@@ -25,4 +25,5 @@ def test_a_list_of_100_mb_is_restored_through_a_proxy(cluster, tmp_path, level):
     assert hypercache(port, "restore", "--store", "large", tmp_path / "backup")["keys"] == 1
     run = connect(nodes[1].resp_port, "large").execute_command
     assert (run("DBSIZE"), run("LLEN", "list")) == (1, 10_000)
-    assert all(run("LRANGE", "list", first, first + 99) == batch for first, batch in batches.items())
+    for first, batch in batches.items():
+        assert run("LRANGE", "list", first, first + 99) == batch
