@@ -8,7 +8,7 @@ from hypercache.core import COMPILED
 from hypercache.values import _rdb_pieces, rdb
 
 if COMPILED:
-    from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items
+    from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items, rdb_stream_node
 else:
     from hypercache.values.crc64 import crc64
 
@@ -17,8 +17,18 @@ if TYPE_CHECKING:
 
     from hypercache.values._pieces import Piece
     from hypercache.values._versions import LargeValue
+    from hypercache.values.streams import Id
 
 __all__ = ["crc64", "dump", "encode_items", "encode_large", "encode_value", "restore"]
+
+
+class _Reader(rdb.Reader):
+    def stream_node(self) -> tuple[list[Id], list[tuple[bytes, ...]]]:
+        found = rdb_stream_node(self._data, self.at) if COMPILED else None
+        if found is None:
+            return super().stream_node()
+        ids, rows, self.at = found
+        return ids, rows
 
 
 def encode_value(value: Any) -> list[bytes]:
@@ -48,4 +58,4 @@ def restore(data: bytes, *, wraps_ids: bool = True) -> Any:
     A large collection may have the class that the compiled table stores it in. See `hypercache.values.rdb.restore` for the option.
     """
     value = rdb_decode(data) if COMPILED else None
-    return rdb.restore(data, wraps_ids=wraps_ids) if value is None else value
+    return rdb.restore(data, wraps_ids=wraps_ids, new_reader=_Reader) if value is None else value

@@ -327,6 +327,12 @@ class Reader:
         found: Id = _ID.unpack(self.take(_ID.size))
         return found
 
+    def stream_node(self) -> tuple[list[Id], list[tuple[bytes, ...]]]:
+        """Read a node of a stream. Return the ids and the rows of the entries that are not deleted."""
+        first: Id = _ID.unpack(self.string())
+        entries = list(_entries(first, read_listpack(self.string()), self.id_mask))
+        return [entry for entry, _ in entries], [row for _, row in entries]
+
     def milliseconds(self) -> int:
         """Read a Unix time."""
         found: int = _MS.unpack(self.take(_MS.size))[0]
@@ -441,11 +447,9 @@ def _stream(reader: Reader, version: int) -> Stream:
     value = Stream()
     nodes: list[Node] = []
     for _ in range(reader.length()):
-        first: Id = _ID.unpack(reader.string())
-        entries = list(_entries(first, read_listpack(reader.string()), reader.id_mask))
-        if entries:
-            ids, content = [entry for entry, _ in entries], [row for _, row in entries]
-            nodes.append(Node(ids, content, len(ids), sum(map(len, chain.from_iterable(content)))))
+        ids, rows = reader.stream_node()
+        if ids:
+            nodes.append(Node(ids, rows, len(ids), sum(map(len, chain.from_iterable(rows)))))
     value.fill(nodes)
     count = reader.length()
     if count != len(value):
@@ -628,12 +632,12 @@ def is_valid_dump(data: bytes, checksum: Callable[[bytes], int]) -> bool:
     return bool((version <= VERSION_MAX or version == VALKEY_VERSION) and expected == checksum(data[:-8]))
 
 
-def restore(data: bytes, *, wraps_ids: bool = True) -> Any:
+def restore(data: bytes, *, wraps_ids: bool = True, new_reader: Callable[[bytes], Reader] = Reader) -> Any:
     """Decode a dump whose checksum has been verified. Raises MalformedMessageError for an unknown or corrupt value.
 
     Without ``wraps_ids``, it reads a stream as the releases before 0.6.0 do, which their Raft log entries require.
     """
-    reader = Reader(data[: -_FOOTER.size])
+    reader = new_reader(data[: -_FOOTER.size])
     if not wraps_ids:
         reader.id_mask = -1
     try:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 if COMPILED:
-    from hypercache.core._compiled import rdb_decode, rdb_encode
+    from hypercache.core._compiled import rdb_decode, rdb_encode, rdb_stream_node
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
@@ -110,6 +110,20 @@ INVALID = {
 }
 
 
+def stream(first: tuple[int, int], count: int, packed: bytes) -> bytes:
+    """Return a stream with one node and no groups."""
+    return b"\x0f\1" + encode_string(struct.pack(">QQ", *first)) + packed + encode_length(count) + bytes(3)
+
+
+# The first entry's fields; an entry with those; a deleted one; one with other fields; one with a lower sequence number.
+ENTRIES: list[bytes | int] = [3, 1, 2, b"f", 7, 0, 2, 0, 0, b"a", -1, 5, 3, 0, 1, b"", b"", 5, 0, 1, 0, 1, b"g", b"b", 6]
+ENTRIES += [2, 1 << 40, -5, b"c" * 64, 1 << 62, 5]
+STREAMS = {
+    "stream": stream((9, 5), 3, encode_string(listpack(ENTRIES))),
+    "compressed stream": stream((1 << 63, (1 << 64) - 2), 3, compressed(listpack(ENTRIES))),
+}
+
+
 def payload(value: bytes) -> bytes:
     return rdb.with_footer([value], dumps.crc64)
 
@@ -152,7 +166,21 @@ def test_invalid_value_is_refused_and_the_key_is_kept(client: EngineClient, name
     assert client.run("GET", "k") == bulk(b"old")
 
 
-@pytest.mark.parametrize("name", SMALL)
+@pytest.mark.parametrize("name", STREAMS)
+def test_core_decodes_the_nodes_of_a_stream_as_python_does(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    data = payload(STREAMS[name])
+    expected = rdb.restore(data)
+    monkeypatch.delattr(rdb.Reader, "stream_node")
+    assert len(expected) == 3
+    assert dumps.restore(data) == expected
+
+
+@pytest.mark.parametrize("first", [(9, 4), ((1 << 64) - 2, 5)])
+def test_core_declines_stream_ids_that_wrap_around(first: tuple[int, int]) -> None:
+    assert rdb_stream_node(stream(first, 3, encode_string(listpack(ENTRIES))), 2) is None
+
+
+@pytest.mark.parametrize("name", SMALL | STREAMS)
 def test_damaged_value_gives_the_same_result_or_error(name: str) -> None:
     def outcome(restore: Any, data: bytes) -> bytes | str:
         try:
@@ -160,7 +188,7 @@ def test_damaged_value_gives_the_same_result_or_error(name: str) -> None:
         except MalformedMessageError as error:
             return str(error)
 
-    for data in map(payload, damaged(SMALL[name])):
+    for data in map(payload, damaged((SMALL | STREAMS)[name])):
         assert outcome(dumps.restore, data) == outcome(rdb.restore, data), data
 
 
