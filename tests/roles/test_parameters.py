@@ -74,6 +74,10 @@ def test_start_up_parameters_accept_only_their_current_value(parameters: Paramet
             parameters.set_all([(name, other)])
 
 
+def test_cluster_node_timeout_is_the_failover_time(parameters: Parameters) -> None:
+    assert parameters.all()["cluster-node-timeout"].read() == "1200"
+
+
 def test_output_buffer_limit_is_the_same_for_all_client_classes(parameters: Parameters) -> None:
     limit = "client-output-buffer-limit"
     parameters.set_all([(limit, "normal 64mb 0 0 replica 1gb 0 0 PUBSUB 64mb 32mb 60")])
