@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+from contextlib import AsyncExitStack
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
@@ -80,11 +81,13 @@ async def by_role(cluster: ChaosCluster) -> list[ChaosNode]:
 @pytest.mark.parametrize(("role", "on_partition"), [(1, "serve"), (0, "refuse")], ids=["follower, serve", "leader, refuse"])
 def test_a_frozen_node_overwrites_no_acknowledged_write(tmp_path: Path, role: int, on_partition: str) -> None:
     async def run() -> None:
-        async with three_nodes(tmp_path, f"cluster.on_partition={on_partition}") as cluster:
+        async with three_nodes(tmp_path, f"cluster.on_partition={on_partition}") as cluster, AsyncExitStack() as stack:
             nodes = await by_role(cluster)
             frozen, other = nodes[role], nodes[2]
             key = await key_of(frozen)
             waiting, pushing = Connection(frozen.resp_at), Connection(other.resp_at)
+            stack.callback(waiting.close)
+            stack.callback(pushing.close)
             await waiting.open(SOON_SECONDS)
             assert await waiting.ask_many([("RPUSH", key, "first"), ("WAIT", 2, 0)]) == [1, 2]
             frozen.pause()
@@ -98,8 +101,6 @@ def test_a_frozen_node_overwrites_no_acknowledged_write(tmp_path: Path, role: in
             await cluster.settled()
             for node in nodes:
                 assert await ask(node, "LRANGE", key, 0, -1) == [b"first", *JOBS, b"late"]
-            waiting.close()
-            pushing.close()
 
     asyncio.run(run())
 
