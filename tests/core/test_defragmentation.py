@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import subprocess
 import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -22,6 +21,7 @@ from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
 from hypercache.values.tags import Tagged, pack_tags
 from tests.core.tables import NOW_MS, TAG, fill, new_table, rows_of, take_all
+from tests.isolation import check_in_new_process
 
 if COMPILED:
     from hypercache.core import _compiled
@@ -133,12 +133,14 @@ def check_pass(shape: str) -> None:
     assert defragment(table).hits <= work.hits // 10, shape
 
 
+def check_passes() -> None:
+    for shape in SHAPES:
+        check_pass(shape)
+
+
 @pytest.mark.slow
 def test_one_pass_empties_the_sparse_slabs_and_keeps_the_data() -> None:
-    # In this process, the tables of other tests would hold on to slabs.
-    program = f"from {__name__} import SHAPES, check_pass; list(map(check_pass, SHAPES))"
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stderr
+    check_in_new_process(check_passes)
 
 
 def test_moving_needs_no_additional_slab() -> None:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import ctypes
 import gc
-import os
-import subprocess
 import sys
 
 import pytest
 
 from hypercache.core import COMPILED
 from hypercache.store.defragmenter import slab_usage
+from tests.isolation import check_in_new_process
 from tests.resp.data_commands import COMMANDS
 from tests.resp.exchange import EngineClient, request
 from tests.resp.families import FAMILIES, LATER
@@ -105,8 +104,5 @@ def check_for_leaks(name: str) -> None:
 
 @pytest.mark.parametrize("name", [*FAMILIES, *LATER, "others"])
 def test_repeating_the_same_commands_allocates_nothing_more(name: str) -> None:
-    program = f"from {__name__} import check_for_leaks; check_for_leaks({name!r})"
     # glibc counts the free chunks in its thread cache as in use.
-    environment = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}
-    result = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stderr
+    check_in_new_process(check_for_leaks, name, GLIBC_TUNABLES="glibc.malloc.tcache_count=0")

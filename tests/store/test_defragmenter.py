@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 import os
-import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import psutil
@@ -15,9 +12,12 @@ from hypercache.core import COMPILED, REASON
 from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
 from hypercache.store._limits import DEFRAG_RETRY_SECONDS
 from hypercache.store.defragmenter import slab_usage
+from tests.isolation import check_in_new_process
 from tests.store.stores import NOW, make_keyspace, never, store_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.store import Keyspace
 
 if COMPILED:
@@ -151,27 +151,29 @@ def assert_a_useless_pass_is_not_repeated() -> None:
     assert check(keyspace, 100 * DEFRAG_RETRY_SECONDS) == 0
 
 
-@pytest.mark.parametrize(
-    "call",
-    [
-        *(f"assert_memory_follows_the_data({how!r})" for how in ("delete", "expire", "evict")),
-        "assert_a_flush_returns_memory_in_steps()",
-        "assert_memory_that_is_reused_is_kept()",
-        "assert_the_heap_is_trimmed_in_steps()",
-        "assert_only_lasting_fragmentation_starts_a_pass()",
-        "assert_a_useless_pass_is_not_repeated()",
-    ],
-)
-@pytest.mark.slow
-def test_in_a_process_with_an_allocator_of_its_own(call: str) -> None:
-    program = f"import {__name__} as tests; tests.{call}"
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stderr
-
-
-@pytest.mark.medium
-def test_key_stamps_report_their_memory() -> None:
-    gc.collect()
+def assert_key_stamps_report_their_memory() -> None:
     before = slab_usage().allocated
     stamps = KeyStamps((b"%d" % number, number) for number in range(1000))
     assert stamps.__sizeof__() == pytest.approx(slab_usage().allocated - before, abs=100)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["delete", "expire", "evict"])
+def test_memory_follows_the_data(how: str) -> None:
+    check_in_new_process(assert_memory_follows_the_data, how)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "assertion",
+    [
+        assert_a_flush_returns_memory_in_steps,
+        assert_memory_that_is_reused_is_kept,
+        assert_the_heap_is_trimmed_in_steps,
+        assert_only_lasting_fragmentation_starts_a_pass,
+        assert_a_useless_pass_is_not_repeated,
+        assert_key_stamps_report_their_memory,
+    ],
+)
+def test_in_a_process_with_an_allocator_of_its_own(assertion: Callable[[], None]) -> None:
+    check_in_new_process(assertion)

@@ -11,6 +11,7 @@ import pytest
 from hypercache.core import COMPILED, REASON
 from hypercache.store.defragmenter import slab_usage
 from tests.filters import clients as filters
+from tests.isolation import check_in_new_process
 from tests.json_documents import clients as documents
 from tests.resp.exchange import EngineClient
 
@@ -81,9 +82,8 @@ def allocated_bytes() -> int:
     return slab_usage().allocated + sum((trace.size + 15) & ~15 for trace in tracemalloc.take_snapshot().traces)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("case", CASES)
-def test_memory_usage_is_close_to_the_allocated_memory(case: str) -> None:
+def reported_and_allocated_bytes(case: str) -> tuple[int, float]:
+    """Write many keys, and return the MEMORY USAGE of one and the memory that each has allocated."""
     client = EngineClient(table=TABLE)
 
     def write(numbers: Iterable[int]) -> None:
@@ -94,8 +94,6 @@ def test_memory_usage_is_close_to_the_allocated_memory(case: str) -> None:
     client.server.monitor.slow.threshold = -1
     count = KEYS_COUNT if sum(map(len, CASES[case])) > 100 or case == "long string" else 20 * KEYS_COUNT
     write(range(3))
-    # The tables of earlier tests must not be freed during the measurement.
-    gc.collect()
     tracemalloc.start()
     try:
         before = allocated_bytes()
@@ -103,4 +101,15 @@ def test_memory_usage_is_close_to_the_allocated_memory(case: str) -> None:
         each = (allocated_bytes() - before) / count
     finally:
         tracemalloc.stop()
-    assert int(client.run("MEMORY", "USAGE", "{one slot}005")[1:]) == pytest.approx(each, rel=0.25)
+    return int(client.run("MEMORY", "USAGE", "{one slot}005")[1:]), each
+
+
+def check_cases() -> None:
+    for case in CASES:
+        reported, allocated = reported_and_allocated_bytes(case)
+        assert reported == pytest.approx(allocated, rel=0.25), (case, reported, allocated)
+
+
+@pytest.mark.slow
+def test_memory_usage_is_close_to_the_allocated_memory() -> None:
+    check_in_new_process(check_cases)
