@@ -6,6 +6,7 @@ import sys
 from array import array
 from binascii import crc_hqx
 from enum import IntEnum
+from functools import cache
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
@@ -56,6 +57,8 @@ def hash_tag_of(key: bytes) -> bytes:
 # A slot set is an int with one byte per slot, 1 or 0. Set operations are then bitwise operations that take microseconds, and
 # `int.bit_count` gives the size.
 
+ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
+
 
 def flags_of(slots: Iterable[int]) -> int:
     """Return the slot set of some slots."""
@@ -68,6 +71,17 @@ def flags_of(slots: Iterable[int]) -> int:
 def slots_in(flags: int) -> Iterator[int]:
     """Yield the slots of a slot set in ascending order."""
     return compress(_ALL, flags.to_bytes(SLOTS)) if flags else iter(())
+
+
+def first_of(flags: int, count: int) -> int:
+    """Return the slot set of the lowest ``count`` slots of a slot set."""
+    return flags and flags ^ int.from_bytes(flags.to_bytes(SLOTS).replace(b"\1", b"\0", count))
+
+
+def without(flags: int, others: int) -> int:
+    """Return the difference of two slot sets, in a third of the time of ``flags & ~others``."""
+    common = flags & others
+    return flags ^ common if common else flags
 
 
 def to_bitmap(flags: int) -> bytes:
@@ -96,19 +110,20 @@ def numbers_in(data: bytes) -> array[int]:
     return numbers
 
 
-# An unsharded store moves with all its slots, and converting them one by one takes 1 ms.
-_ALL_FLAGS: Final = int.from_bytes(b"\1" * SLOTS)
-_ALL_NUMBERED: Final = numbered(_ALL)
+@cache
+def _all_numbered() -> bytes:
+    """Encode all slots once. An unsharded store moves with all its slots, and converting them one by one takes 1 ms."""
+    return numbered(range(SLOTS))
 
 
 def to_numbered(flags: int) -> bytes:
     """Encode a slot set as `numbered` does."""
-    return _ALL_NUMBERED if flags == _ALL_FLAGS else numbered(slots_in(flags))
+    return _all_numbered() if flags == ALL_SLOTS else numbered(slots_in(flags))
 
 
 def from_numbered(data: bytes) -> int:
     """Decode `numbered` into a slot set."""
-    return _ALL_FLAGS if data == _ALL_NUMBERED else flags_of(numbers_in(data))
+    return ALL_SLOTS if data == _all_numbered() else flags_of(numbers_in(data))
 
 
 def spread_over_zones(nodes: Iterable[int], zones: Mapping[int, Hashable]) -> list[int]:

@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from hypercache.ring.members import RingMember, slot_position, tokens_of
-from hypercache.slots import SLOTS, Placement, flags_of, spread_over_zones
+from hypercache.slots import ALL_SLOTS, SLOTS, Placement, flags_of, spread_over_zones
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -23,7 +23,6 @@ Replicas = tuple[int, ...]
 
 _RANK_BITS: Final = 32
 _BYTE_VALUES: Final = 256
-_ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
 
 
 class SlotPositions:
@@ -167,7 +166,7 @@ class SlotTable:
         values = bytes(is_chosen)
         # The table of an unsharded store has one list, and a ring change calls this many times for each such store.
         if 0 not in values:
-            return _ALL_SLOTS
+            return ALL_SLOTS
         return int.from_bytes(self.paint(values)) if 1 in values else 0
 
     def slots_with(self, node_id: int, count: int) -> int:

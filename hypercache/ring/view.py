@@ -120,7 +120,8 @@ class View:
     def has_same_primaries(self, other: View) -> bool:
         """Return whether every slot of every store has the same primary in another view."""
         names = self.stores.keys() | other.stores.keys()
-        return self.primaries == other.primaries and not any(moved_slots(other.of(name), self.of(name)) for name in names)
+        pairs = {(other, self), *((other.of(name), self.of(name)) for name in names)}
+        return not any(moved_slots(before, after) for before, after in pairs)
 
     @property
     def tables(self) -> tuple[object, ...]:

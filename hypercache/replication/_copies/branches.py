@@ -10,10 +10,10 @@ from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.rule import Role
-from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES
+from hypercache.replication._copies.table import OTHER_STORES
 from hypercache.replication.sync._screening import merges_all_writes
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -17,11 +17,11 @@ from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
 from hypercache.replication._copies.saved import CopyFiles, load_tables, save_tables
 from hypercache.replication._copies.step_downs import StepDowns
 from hypercache.replication._copies.store_copies import StoreCopies
-from hypercache.replication._copies.table import ALL_SLOTS, OTHER_STORES, SlotCopies, encode
-from hypercache.slots import flags_of
+from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
+from hypercache.slots import ALL_SLOTS, flags_of, without
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -165,16 +165,18 @@ class Copies:
         found = 0
         for name, each in self._of_group(group):
             served = SlotCopies(report.copies.select(name, _is_primary)).where(_is_primary)
-            found |= each.unattached & each.placement.comparable & ~served
+            found |= without(each.unattached & each.placement.comparable, served)
         return found
 
     def names_of(self, entry: str) -> list[str]:
         """Return the stores that an entry of `stores` stands for."""
         return [entry] if entry else [name for name in self._anti_entropy.store_names() if name not in self.stores]
 
-    def _of_group(self, group: str) -> Iterator[tuple[str, StoreCopies]]:
-        wanted = self._groups.of(group)
-        return ((name, each) for name, each in self.stores.items() if self._groups.of(name) is wanted)
+    def _of_group(self, group: str) -> list[tuple[str, StoreCopies]]:
+        separate = self._groups.separate_stores
+        if group in separate:
+            return [(group, self.stores[group])] if group in self.stores else []
+        return [(name, each) for name, each in self.stores.items() if name not in separate]
 
     # Events
 
@@ -226,9 +228,9 @@ class Copies:
 
     def _on_compared(self, job: SyncJob) -> None:
         report, invalid = self.reports.by_node.get(job.node_id), self._invalid.pop(job, 0)
-        if report is None or not job.slots or self._ring.view is not self._ring.committed:
+        if report is None or not job.slot_set or self._ring.view is not self._ring.committed:
             return
-        slots, omitted = flags_of(job.slots) & ~invalid, set(self._anti_entropy.store_names()).difference(job.stores)
+        slots, omitted = without(job.slot_set, invalid), set(self._anti_entropy.store_names()).difference(job.stores)
         self._split_off(report.copies.names)
         for name, each in self.stores.items():
             if omitted.isdisjoint(self.names_of(name)):
@@ -340,7 +342,7 @@ class Copies:
                 self._excuse(name)
         for name, each in self.stores.items():
             awaited = self._groups.of(name).handover.awaited
-            slots = 0 if awaited and each.placement.view.unsharded else each.unserved & ~awaited
+            slots = 0 if awaited and each.placement.view.unsharded else without(each.unserved, awaited)
             if slots and (slots := slots & ~_blocked(each) & ~self._in_failover(name, each)):
                 self._log_election(name, each, *each.serve(slots))
             if not each.unserved:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 from hypercache.replication._copies.rule import Copy
-from hypercache.replication._copies.table import ALL_SLOTS, EncodedCopies, SlotCopies
+from hypercache.replication._copies.table import EncodedCopies, SlotCopies
+from hypercache.slots import ALL_SLOTS
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState

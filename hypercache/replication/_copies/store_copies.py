@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from hypercache.replication._copies.epochs import Epochs
 from hypercache.replication._copies.rule import NO_COPY, UNKNOWN_EPOCH, Copy, Role
-from hypercache.replication._copies.table import ALL_SLOTS, SlotCopies
+from hypercache.replication._copies.table import SlotCopies
+from hypercache.slots import ALL_SLOTS, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -43,12 +44,12 @@ class StoreCopies:
     @property
     def unserved(self) -> int:
         """The slots whose committed primary is this node, and that it does not serve yet."""
-        return self.placement.owned & ~self.with_role(Role.PRIMARY)
+        return without(self.placement.owned, self.with_role(Role.PRIMARY))
 
     @property
     def former_branches(self) -> int:
         """The branches of slots that this node no longer holds. It compares them only while it is not in sync."""
-        return self.with_role(Role.BRANCH) & ~self.placement.held
+        return without(self.with_role(Role.BRANCH), self.placement.held)
 
     def begin_in_sync(self) -> None:
         """Begin the history of a node that is in sync, in a new cluster or at a new feature level."""

@@ -11,15 +11,13 @@ import msgspec
 
 from hypercache.errors import MalformedMessageError
 from hypercache.replication._copies.rule import NO_COPY, Copy
-from hypercache.slots import SLOTS, from_bitmap, to_bitmap
+from hypercache.slots import ALL_SLOTS, SLOTS, from_bitmap, to_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
 OTHER_STORES: Final = ""
 """Stands for the sharded stores with the default number of replicas. They have the same placement, and so the same copies."""
-
-ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[list[str], list[tuple[Copy, bytes]]]])
 _PACKED_MAX_COUNT: Final = 256
@@ -32,7 +30,7 @@ class SlotCopies:
     All slot sets are bit sets (`hypercache.slots.slots_in`).
     """
 
-    __slots__ = ("_flags", "entries")
+    __slots__ = ("_flags", "_packed", "entries")
 
     def __init__(self, entries: Iterable[tuple[Copy, int]] = ((NO_COPY, ALL_SLOTS),)) -> None:
         self.entries: dict[Copy, int] = {}
@@ -40,6 +38,13 @@ class SlotCopies:
             if slots:
                 self.entries[copy] = self.entries[copy] | slots if copy in self.entries else slots
         self._flags: list[tuple[Copy, bytes]] = []
+        self._packed: tuple[tuple[Copy, bytes], ...] = ()
+
+    @property
+    def packed(self) -> tuple[tuple[Copy, bytes], ...]:
+        """Each copy, and the compressed bitmap of its slots."""
+        self._packed = self._packed or tuple((copy, _packed(slots)) for copy, slots in self.entries.items())
+        return self._packed
 
     def at(self, slot: int) -> Copy:
         """Return the copy of a slot."""
@@ -49,7 +54,8 @@ class SlotCopies:
 
     def where(self, condition: Callable[[Copy], object]) -> int:
         """Return the slots whose copies meet a condition."""
-        return reduce(or_, (slots for copy, slots in self.entries.items() if condition(copy)), 0)
+        found = [slots for copy, slots in self.entries.items() if condition(copy)]
+        return reduce(or_, found) if found else 0
 
     def among(self, slots: int) -> Iterator[tuple[Copy, int]]:
         """Split some slots by their copies."""
@@ -108,10 +114,10 @@ class EncodedCopies:
 
 
 def encode(tables: Mapping[str, SlotCopies]) -> bytes:
-    """Encode tables by store as MessagePack, each distinct one once. An entry is a copy and the compressed bitmap of its slots."""
+    """Encode tables by store as MessagePack, each distinct one once, as `SlotCopies.packed`."""
     names: dict[tuple[tuple[Copy, bytes], ...], list[str]] = {}
     for name, table in tables.items():
-        names.setdefault(tuple((copy, _packed(slots)) for copy, slots in table.entries.items()), []).append(name)
+        names.setdefault(table.packed, []).append(name)
     return msgspec.msgpack.encode([(stores, entries) for entries, stores in names.items()])
 
 

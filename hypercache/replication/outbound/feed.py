@@ -19,7 +19,7 @@ from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_S
 from hypercache.replication.outbound.failures import ending_on_error
 from hypercache.replication.outbound.followed_store import FollowedStore
 from hypercache.replication.outbound.messages import Commit, Entries, Event, Page, Section, SnapshotEnd
-from hypercache.slots import SLOTS, flags_of, from_numbered
+from hypercache.slots import ALL_SLOTS, SLOTS, from_numbered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -241,7 +241,7 @@ class OutboundFeed:
             generation, keys, store = followed.generation, followed.take(now), followed.store
             if followed.generation != generation:
                 is_flushed = True
-                encoder.forget(followed.name, flags_of(range(SLOTS)))
+                encoder.forget(followed.name, ALL_SLOTS)
             if store is None or not keys:
                 continue
             count += len(keys)

@@ -8,7 +8,7 @@ from hypercache.errors import FeedError
 from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT
 from hypercache.replication.outbound._limits import FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.messages import Move
-from hypercache.slots import SLOTS, flags_of, slot_of, to_numbered
+from hypercache.slots import ALL_SLOTS, SLOTS, slot_of, to_numbered
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class FollowedStore:
         self.name = name
         self.store: Store | None = None  # None until it exists and has slots here
         self.generation = 0
-        self.assigned = self._claimed = flags_of(range(SLOTS)) if is_whole else placement.assigned(name)
+        self.assigned = self._claimed = ALL_SLOTS if is_whole else placement.assigned(name)
         self._placement = placement
         self._is_whole = is_whole
         self._gains: list[_Gain] = []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from hypercache.replication.quorum._limits import QUORUM_STUCK_LEASES_COUNT
 from hypercache.replication.quorum.digest_compare import LEFT_OVER
@@ -13,15 +13,12 @@ from hypercache.replication.quorum.model.views import Acting, SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.ring import NO_NODE, moved_slots
-from hypercache.slots import SLOTS, flags_of, slots_in
+from hypercache.slots import ALL_SLOTS, SLOTS, slots_in
 
 if TYPE_CHECKING:
     from hypercache.replication.quorum.contracts import QuorumNode
     from hypercache.ring import Replicas, View
     from hypercache.store import Keyspace, Store
-
-
-_ALL: Final = flags_of(range(SLOTS))
 
 
 class _Lists:
@@ -141,7 +138,7 @@ class QuorumStore:
                 self._resync(before, view)
         former_since: array[int] | None = None
         if before is None or not seen:
-            changed = _ALL
+            changed = ALL_SLOTS
             self._since = array("Q", (version,)) * SLOTS
         else:
             changed = moved_slots(before, view, count) | view.served_by(restarted, count)

@@ -112,7 +112,7 @@ class AntiEntropy:
     def sync(
         self,
         node_id: int,
-        slots: Collection[int],
+        slots: Collection[int] | int,
         done: Callable[[SyncJob, bool], None],
         *,
         stores: Iterable[str] | None = None,
@@ -122,7 +122,7 @@ class AntiEntropy:
 
         Args:
             node_id: the member.
-            slots: the slots to sync.
+            slots: the slots to sync, or their slot set (`hypercache.slots.slots_in`).
             done: called once, with the job and whether it succeeded. It fails if the member disconnects.
             stores: the stores to sync; None for all that may exist.
             urgent: clients are waiting, so the job ignores the rate limit and retries immediately.

@@ -12,14 +12,13 @@ A node that has failed also compares the slots that it no longer holds. Once it 
 from __future__ import annotations
 
 from functools import reduce
-from itertools import islice
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.listeners import Listeners
 from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.ring import NO_NODE, moved_slots
-from hypercache.slots import flags_of, slots_in
+from hypercache.slots import first_of, flags_of, slots_in, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,8 +50,8 @@ class _Inputs(NamedTuple):
             (self.syncing, self.unsynced, self.former) == (other.syncing, other.unsynced, other.former)
             and self.agreed.live == other.agreed.live
             and (view.table, view.pending) == (before.table, before.pending)
-            and view.primaries == before.primaries
-            and self.agreed.primaries == other.agreed.primaries
+            and not moved_slots(before, view)
+            and not moved_slots(other.agreed, self.agreed)
         )
 
     def ends_outage(self, before: _Inputs) -> bool:
@@ -129,7 +128,7 @@ class CatchUp:
 
     def recheck(self) -> None:
         """Apply a change in the results of ``unmet`` or ``unready``."""
-        if self._started and (self._unmet() or 0) & ~self._all_missing():
+        if self._started and without(self._unmet() or 0, self._all_missing()):
             self._refresh(self._ring.view)
         elif self._missing:
             self._request_missing()
@@ -284,9 +283,9 @@ class CatchUp:
             return
         for source, slots in self._missing.items():
             if source not in self._in_flight and self._anti_entropy.replicator.link_to(source) is not None:
-                some = list(islice(slots_in(slots & ~self._unready(source)), _SLOTS_PER_BATCH))
+                some = first_of(without(slots, self._unready(source)), _SLOTS_PER_BATCH)
                 if some:
-                    self._in_flight[source] = flags_of(some)
+                    self._in_flight[source] = some
                     self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
         if self._missing:
             # Retry sources that are offline or whose job failed.

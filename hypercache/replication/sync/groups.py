@@ -17,7 +17,7 @@ from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -126,7 +126,7 @@ class SyncGroups:
         return self._separate.get(name, self.sharded)
 
     @property
-    def separate_stores(self) -> Iterable[str]:
+    def separate_stores(self) -> Collection[str]:
         """The stores that have a group of their own."""
         return self._separate.keys()
 

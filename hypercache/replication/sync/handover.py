@@ -30,7 +30,6 @@ A node that was stalled takes its own slots back in the same way (`Handover.hold
 from __future__ import annotations
 
 from functools import partial, reduce
-from itertools import islice
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final
 
@@ -42,7 +41,7 @@ from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
 from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in, unfinished_in
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, flags_of, slots_in
+from hypercache.slots import SLOTS, first_of
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse, HandoverRequest, HandoverResponse
 
@@ -309,7 +308,7 @@ class Handover:
 
     def _compare(self, source: int) -> None:
         """Sync the next batch of slots that were not already synced with the old primary."""
-        slots = list(islice(slots_in(self._by_source.get(source, 0)), _SLOTS_PER_BATCH))
+        slots = first_of(self._by_source.get(source, 0), _SLOTS_PER_BATCH)
         if slots and source not in self._jobs:
             self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, stores=self._stores(), urgent=True)
 
@@ -322,7 +321,7 @@ class Handover:
             self._schedule_retry(source)
             return
         self._extend(source)
-        count = self._complete(source, flags_of(job.slots))
+        count = self._complete(source, job.slot_set)
         self.taken += count
         self.compared += count
         self._compare(source)

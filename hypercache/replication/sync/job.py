@@ -48,7 +48,7 @@ class SyncJob:
 
     Attributes:
         stores: the stores to compare.
-        slots: the slots to compare, in ascending order.
+        slot_set: the slots to compare (`hypercache.slots.slots_in`).
         pulled: number of slots that differed and are now in sync.
         has_skipped: whether the member has not got the records of some slot, because it did not hold it.
         over: whether the job has ended.
@@ -64,7 +64,7 @@ class SyncJob:
     ) -> None:
         self.node_id = node_id
         self.stores: tuple[str, ...] = ()
-        self.slots: tuple[int, ...] = ()
+        self.slot_set = 0
         self.pulled = 0
         self.has_skipped = self.over = False
         self._anti_entropy = anti_entropy
@@ -73,8 +73,6 @@ class SyncJob:
         self._is_repair = False
         # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
-        # `slots` as a bit set (`hypercache.slots.slots_in`).
-        self._slot_bits = 0
         self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
         # The (store, slot) pairs of which the member has got what it wanted. A node that is behind pulls them once more: the member
         # may have discarded those versions, and the ones that have expired here were not sent.
@@ -93,10 +91,14 @@ class SyncJob:
         self._retries = 0
         self._timer: Any = None
 
-    def compare(self, stores: Iterable[str], slots: Iterable[int]) -> None:
-        """Compare these slots of these stores, and pull those that differ."""
-        self.stores, self.slots = tuple(stores), tuple(sorted(slots))
-        self._slot_bits = flags_of(self.slots)
+    @property
+    def slots(self) -> tuple[int, ...]:
+        """The slots to compare, in ascending order."""
+        return tuple(slots_in(self.slot_set))
+
+    def compare(self, stores: Iterable[str], slots: Iterable[int] | int) -> None:
+        """Compare some slots or a slot set of these stores, and pull the slots that differ."""
+        self.stores, self.slot_set = tuple(stores), slots if isinstance(slots, int) else flags_of(slots)
         # First query each store's nonempty slots, then compare digests of the slots that both nodes have.
         self._chunks.extend((name, ()) for name in self.stores)
         self._begin()
@@ -178,7 +180,7 @@ class SyncJob:
         self._advance()
         # The end of a job updates the state of every store. Jobs for empty stores end with their first response, all in one read.
         is_first, self._has_sent = not self._has_sent, True
-        return ANTI_ENTROPY_SLICE_COUNT if is_first and self.slots and not self._urgent else checked // READS_PER_WRITE
+        return ANTI_ENTROPY_SLICE_COUNT if is_first and self.slot_set and not self._urgent else checked // READS_PER_WRITE
 
     def _retry(self) -> None:
         again, self._retry_pulls = self._retry_pulls, []
@@ -258,8 +260,8 @@ class SyncJob:
 
     def _compare_with(self, name: str, remote_slots: bytes) -> None:
         """Queue a comparison of the slots that both nodes have, and a pull of those that only one has."""
-        own = self._anti_entropy.slots_of(name) & self._slot_bits
-        remote = int.from_bytes(remote_slots) & self._slot_bits
+        own = self._anti_entropy.slots_of(name) & self.slot_set
+        remote = int.from_bytes(remote_slots) & self.slot_set
         if remote & ~own and not self._urgent:
             # Other slots would get no changes here. A handover takes them all, for a store whose only replica is stopping.
             remote &= own | self._anti_entropy.kept_slots(name)

@@ -154,7 +154,7 @@ class Repair:
         ``unsaved_since_ms`` is since when its disk lacks deletions, or 0.
         """
         now = self._anti_entropy.clock.seconds()
-        if any(job.slots for jobs in self._anti_entropy.jobs.values() for job in jobs):
+        if any(job.slot_set for jobs in self._anti_entropy.jobs.values() for job in jobs):
             # The sync may have begun under a former ring.
             self._unsettled_at = now
         if now < self._unsettled_at + FORMER_SLOTS_SECONDS or self._may_reload_dropped_slots(unsaved_since_ms):
@@ -484,12 +484,18 @@ class Repair:
 def _group(view: View, count: int, tables: tuple[SlotTable, ...]) -> Generator[None, None, _Groups]:
     """Group this node's primary slots that have other replicas, a few per step. A group shares its tombstone limit."""
     groups: _Groups = {}
-    for number, slot in enumerate(slots_in(int.from_bytes(view.owned_by(count)))):
+    # Slots that have the same replica list in every table are in the same group.
+    by_lists: dict[tuple[int, ...], list[int]] = {}
+    list_indexes = [table.list_index for table in (view.table, view.pending or view.table, *tables)]
+    for number, (slot, lists) in enumerate(compress(enumerate(zip(*list_indexes, strict=True)), view.owned_by(count))):
         if not number % _PLANNED_SLOTS_COUNT:
             yield
-        if members := view.targets(slot, count):
-            holders = frozenset([node for table in tables for node in table.lists[slot]])
-            groups.setdefault((members, holders), []).append(slot)
+        group = by_lists.get(lists)
+        if group is None:
+            members = view.targets(slot, count)
+            holders = frozenset([node for table in tables for node in table.orders[table.list_index[slot]]])
+            group = by_lists[lists] = groups.setdefault((members, holders), []) if members else []
+        group.append(slot)
     return groups
 
 

@@ -13,10 +13,9 @@ from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role
-from hypercache.replication._copies.table import ALL_SLOTS
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.handover import Handover
-from hypercache.slots import slot_of, slots_in
+from hypercache.slots import ALL_SLOTS, slot_of, slots_in
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 

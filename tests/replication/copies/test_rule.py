@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from hypercache.errors import MalformedMessageError
 from hypercache.replication._copies.epochs import RANGES_MAX_COUNT, Epochs
 from hypercache.replication._copies.rule import NO_COPY, UNKNOWN_EPOCH, Copy, Role, Verdict, judge
-from hypercache.replication._copies.table import ALL_SLOTS, EncodedCopies, SlotCopies, encode
-from hypercache.slots import SLOTS, flags_of
+from hypercache.replication._copies.table import EncodedCopies, SlotCopies, encode
+from hypercache.slots import ALL_SLOTS, SLOTS, flags_of
 from tests.replication.copies import model
 from tests.replication.copies.model import Budget, ViolationError, explore
 
