@@ -45,7 +45,7 @@ def frames(stream: Iterable[bytes]) -> Iterator[bytes]:
                 needed += length
             if len(buffer) - offset < needed:
                 break
-            yield bytes(buffer[offset + _LENGTH.size : offset + needed])
+            yield bytes(memoryview(buffer)[offset + _LENGTH.size : offset + needed])
             offset += needed
         del buffer[:offset]
     if buffer:

@@ -16,6 +16,7 @@ from msgspec.msgpack import Ext
 from twisted.logger import Logger
 
 from hypercache.cluster_state.state import Level, StoreDefinition
+from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.listeners import Listeners
 from hypercache.raft_stores._limits import RAFT_SNAPSHOT_PIECE_BYTES
@@ -29,8 +30,13 @@ from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
 from hypercache.resp.replies import error, null_array
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
 from hypercache.values import encoded
+from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
 from hypercache.values._pieces import array_header, encoded_pieces, is_plain_string
 from hypercache.values._versions import LargeValue, large_value
+from hypercache.values.tags import with_tags
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -287,7 +293,15 @@ def _written(value: bytes) -> bytes | Ext:
 def _value_in(written: Ext) -> Any:
     if written.code != _TYPED:
         raise MalformedMessageError(f"the stores of a snapshot have an extension of kind {written.code}")
-    return logged_value(bytes(written.data))
+    data = bytes(written.data)
+    if COMPILED and is_slow_to_decode(data):
+        # A snapshot is loaded on a thread, which passes the interpreter lock to the event loop between the steps.
+        ahead = DecodedAhead(data, free=lambda _: None)
+        for _ in ahead.steps(_compiled):
+            pass
+        if (value := ahead.take()) is not None:
+            return with_tags(value, ahead.tag_list)
+    return logged_value(data)
 
 
 def _large_record(number: int, key: bytes, large: LargeValue, deadline: int) -> Iterator[bytes]:

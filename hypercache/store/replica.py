@@ -21,7 +21,7 @@ from hypercache.values import Encoded, decoded_or_opaque, encoded, measured
 from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.values.overlays import StringOverlay
 from hypercache.values.registry import is_plugin_code
-from hypercache.values.tags import split_tags, value_offset, with_tags
+from hypercache.values.tags import split_tags, with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -319,7 +319,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
 
 def _taken(store: Store, key: bytes, ahead: DecodedAhead, deadline: int, stamp: int) -> Any:
     """Return the decoded value with its tags or, if decoding has failed, the `Encoded`."""
-    tag_list = split_tags(Encoded(ahead.data[: value_offset(ahead.data) + 1]))[1]
+    tag_list = ahead.tag_list
     value = ahead.take()
     if value is None:
         return Encoded(ahead.data)

@@ -14,10 +14,10 @@ from hypercache.values import blobs
 from hypercache.values._pieces import array_header
 from hypercache.values._versions import BATCH_MAX_COUNT, PIECE_BYTES
 from hypercache.values.expiring_hashes import EXPIRING_HASH, has_field_ttls
-from hypercache.values.registry import BUILT_IN_CODE_MAX
+from hypercache.values.registry import BUILT_IN_CODE_MAX, Encoded
 from hypercache.values.streams import STREAM, Consumer, Id, Node, Pending, Stream
 from hypercache.values.strings import STRING
-from hypercache.values.tags import value_offset
+from hypercache.values.tags import split_tags, value_offset
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -60,6 +60,11 @@ class DecodedAhead:
     def __del__(self) -> None:
         if self._value is not None:
             self._free(self._value)
+
+    @property
+    def tag_list(self) -> bytes:
+        """The tags of the value."""
+        return split_tags(Encoded(self.data[: value_offset(self.data) + 1]))[1]
 
     def steps(self, core: Any) -> Iterator[None]:
         """Decode the value, with the module of the compiled core. An error only ends the steps; storing the value reports it."""

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from hypercache.cluster_state.commands import CreateStore, DropStore, proposal
 from hypercache.cluster_state.entries import EntryKind, split_entry, with_blank_header, with_time_and_seed
+from hypercache.core import COMPILED, REASON
 from hypercache.errors import MalformedMessageError
 from hypercache.raft_stores import applier
 from hypercache.raft_stores._limits import RAFT_ANSWER_MAX_BYTES, RAFT_SNAPSHOT_PIECE_BYTES, RAFT_VALUE_MAX_BYTES
@@ -474,6 +475,33 @@ def test_snapshot_excludes_entries_applied_after_the_freeze() -> None:
         assert {new.stores.digest()} == wanted
     replicas.run(("set", "k1", "back"))
     assert len(replicas.store()) == 1
+
+
+MEMBERS = [f"{number:0500}" for number in range(1000)]
+PAIRS = [each for number, member in enumerate(MEMBERS) for each in (number * 7 % 1000, member)]
+LARGE_VALUES = {
+    "list": ([("rpush", "k", *MEMBERS)], ("lpop", "k", 3)),
+    "set": ([("sadd", "k", *MEMBERS), ("srem", "k", *MEMBERS[::9])], ("spop", "k", 3)),
+    "sorted set": ([("zadd", "k", *PAIRS)], ("zpopmin", "k", 3)),
+    "hash": ([("hset", "k", *PAIRS), ("hdel", "k", 7)], ("hgetall", "k")),
+    "field TTLs": ([("hset", "k", *PAIRS), ("hpexpire", "k", 5, "fields", 2, 14, 700)], ("hgetall", "k")),
+    "stream": ([("xadd", "k", "*", "field", member) for member in MEMBERS], ("xtrim", "k", "maxlen", "~", 450)),
+}
+
+
+@pytest.mark.skipif(not COMPILED, reason=REASON)
+@pytest.mark.parametrize("kind", LARGE_VALUES)
+def test_large_value_of_a_snapshot_is_decoded_in_steps(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    writes, later = LARGE_VALUES[kind]
+    replicas = Replicas(1)
+    replies = replicas.run(*writes, ("pexpire", "k", 10_000), ("hypercache.tag", "add", "k", "red"))
+    assert not any(reply.startswith(b"-") for reply in replies), replies[-1]
+    monkeypatch.setattr("hypercache.raft_stores.stores.logged_value", lambda _: pytest.fail("it was decoded in one step"))
+    replicas.machines.append(reborn(replicas.machines[0], 1 << 16))
+    assert len(replicas.digests()) == 1
+    replicas.now_ms += 5
+    replicas.run(later)
+    assert len(replicas.digests()) == 1
 
 
 def test_an_open_backup_is_scanned_in_steps_before_a_snapshot() -> None:
