@@ -32,7 +32,7 @@ from hypercache.resp.sentinel import UNKNOWN_MASTER, Instance
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from hypercache.cluster_state.state import Remote
     from hypercache.config import ReplicationSettings
@@ -311,12 +311,13 @@ class RemoteMember:
         restarts = sum(boots.get(node_id, boot) != boot for node_id, boot in received.boots.items())
         return received.timed is not None and received.timed.standby_losses == losses and restarts < fewest_copies(state, remote)
 
-    def reports(self) -> list[RemoteReport]:
-        """Describe all remotes by their latest summaries."""
+    def reports(self, summaries: Mapping[tuple[int, int], Summary] | None = None) -> list[RemoteReport]:
+        """Describe all remotes by some summaries, by pair and epoch, and otherwise by the latest ones."""
         cluster, state, rows = self._cluster, self._state, []
         for _, remote in sorted(state.remotes.items()):
             received, age_ms = self._received.get(remote.pair_id), 0
-            summary = Summary(remote.epoch) if received is None else received.summary
+            latest = Summary(remote.epoch) if received is None else received.summary
+            summary = (summaries or {}).get((remote.pair_id, remote.epoch), latest)
             if reason := hold_reason(state, remote):
                 if remote.is_diverged and summary.state == HELD and summary.reason.endswith(KEEP_OR_DELETE):
                     # The new source lacks data.

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from hypercache.remote.connection import Connection
     from hypercache.remote.local_cluster import LocalCluster
     from hypercache.remote.member import RemoteMember
-    from hypercache.remote.messages import ExternalRequest
+    from hypercache.remote.messages import ExternalRequest, Summary
     from hypercache.resp.remotes import RemoteReport
 
 
@@ -95,12 +95,15 @@ class RemoteService:
         return self._command(self._status())
 
     async def _status(self) -> list[RemoteReport]:
+        # The latest summary may be older than these: the polls of other nodes bring their previous one.
+        gathered: dict[tuple[int, int], Summary] = {}
         for remote in list(self._cluster.state().remotes.values()):
             if remote.role is Role.SOURCE:
                 summary, _ = await self._exchanger.gather(remote)
+                gathered[remote.pair_id, remote.epoch] = summary
                 if summary.complete_ms and not summary.state:
                     await self._exchanger.announce_first_copy(remote)
-        return self.reports()
+        return self._member.reports(gathered)
 
     def add(self, name: str, addresses: Sequence[str], stores: Sequence[str]) -> Deferred[None]:
         """Make another cluster a standby, or change a remote's addresses."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.remote.exchange import Exchanger
+from hypercache.remote.messages import Poll
 from tests.harness.regions import regions
 from tests.remote.pairs import catch_up, fields, pair, remote, status, wait_for
 
@@ -142,3 +144,19 @@ def test_unsent_write_that_is_later_than_a_flush_of_the_new_source_is_discarded(
     assert remote(old, "RESUME", "dr", "FORCE") == b"OK"
     catch_up(new)
     assert ask(old, "GET", "unsent") is None
+
+
+def test_status_reports_its_own_poll_although_an_older_summary_arrives_before_the_reply(monkeypatch) -> None:
+    source, _ = pair()
+    source.link.is_down = True
+    ask(source, "SET", "unsent", "1")
+    gather = Exchanger.gather
+
+    async def gather_and_receive_older_poll(self, polled):
+        older = self._member.latest(polled)
+        gathered = await gather(self, polled)
+        self._member.answer(Poll(polled.name, older))
+        return gathered
+
+    monkeypatch.setattr(Exchanger, "gather", gather_and_receive_older_poll)
+    assert status(source)["default"]["lag-keys"] == 1
