@@ -204,7 +204,7 @@ def test_an_earlier_primary_gets_a_request_only_if_its_handover_is_unfinished_an
     with patch.object(third.anti_entropy, "sync", wraps=third.anti_entropy.sync) as sync:
         log.lagging.clear()
         bank.wait(lambda: not handover.waiting, seconds=1)
-    assert not any(slot & flags_of(call.args[1]) for call in sync.call_args_list)
+    assert not any(slot & call.args[1] for call in sync.call_args_list)
 
 
 def merged_slots(bank):
