@@ -27,7 +27,7 @@ from hypercache.search.schema import decode_definition
 from hypercache.search.vector_support import require_numpy
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from hypercache.resp.session import Session
 
@@ -227,15 +227,15 @@ def list_keys(session: Session, arguments: list[bytes]) -> Generator[None, None,
 
 
 @share_query("ft.create-check")
-def check_numpy(session: Session, arguments: list[bytes]) -> bytes:
-    """Fail unless this node can index vectors."""
-    require_numpy()
+def check_numpy(session: Session, arguments: list[bytes]) -> Generator[Callable[[], None], None, bytes]:
+    """Fail unless this node can index vectors. The first import is slow, so it runs in a thread."""
+    yield require_numpy
     return OK
 
 
 @share_query("ft.create-parse")
-def check_definition(session: Session, arguments: list[bytes]) -> bytes:
+def check_definition(session: Session, arguments: list[bytes]) -> Generator[Callable[[], None], None, bytes]:
     """Fail unless this node can build the index of a definition. Release 0.4.0 does not have this query."""
     if decode_definition(arguments[0]).has_vectors:
-        require_numpy()
+        yield require_numpy
     return OK

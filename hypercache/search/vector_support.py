@@ -25,4 +25,4 @@ def require_numpy() -> None:
         raise CommandError("ERR vector fields need numpy on every node: pip install 'hypercache-server[search]'") from None
     finally:
         for name in unset:
-            del os.environ[name]
+            os.environ.pop(name, None)

@@ -10,8 +10,10 @@ from typing import Any
 import pytest
 
 from hypercache.errors import CommandError
+from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.search import matching, shard_queries
 from hypercache.search.schema import decode_definition, encode_definition
+from hypercache.search.vector_support import require_numpy
 from hypercache.store_plugins import Subscription
 from tests.search.model import packed
 from tests.search.nodes import apply, keys, pairs, simulated
@@ -294,6 +296,14 @@ def test_without_numpy_only_vector_fields_are_refused(client: Any, monkeypatch: 
     monkeypatch.setitem(sys.modules, "numpy", None)
     assert "hypercache-server[search]" in str(create(client, f"SCHEMA v {VECTOR}"))
     assert create(client, "SCHEMA t TAG") == b"OK"
+
+
+@pytest.mark.parametrize("other_field", ["t TAG", "g GEO"])
+def test_numpy_is_imported_in_a_thread(client: Any, monkeypatch: pytest.MonkeyPatch, other_field: str) -> None:
+    in_thread, run = [], StepScheduler._work
+    monkeypatch.setattr(StepScheduler, "_work", lambda *args: (in_thread.append(args[-1]), run(*args)))
+    assert create(client, f"SCHEMA {other_field} v {VECTOR}") == b"OK"
+    assert in_thread == [require_numpy]
 
 
 @pytest.mark.slow
