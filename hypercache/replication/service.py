@@ -128,6 +128,7 @@ class Replication:
             tracer=tracer,
             withholds=lambda node_id: withholds(node_id) or self.copies.reports.withholds(node_id),
             keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
+            is_settled=lambda: self.copies.is_settled,
             unsettled_keys=self.inbound.unsettled_keys,
         )
         if ring is None:

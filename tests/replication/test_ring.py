@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import SLOTS, slot_of, slots_in
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import (
     DigestRequest,
@@ -588,9 +588,29 @@ def test_pending_hint_does_not_delete_a_key_whose_slot_is_returning(net: Network
     primary.replication.changes.drop_slot(primary.store(), slot_of(key))
     feed = primary.replicator.feeds[replica.identity.node_id]
     assert (feed.waiting, feed.recipient.needs_key("default", key)) == (1, False)
+    assert slot_of(key) not in slots_in(feed.recipient.needed_slots("default"))
     cluster.back()
     net.run(1)
     assert not any(node.store().tombstone(key) for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("replicas", [2, 3])
+def test_backlog_of_a_returning_replica_is_not_checked_key_by_key(net: Network, monkeypatch, replicas: int) -> None:
+    cluster = ReplicaRing(net, 3, replicas)
+    primary, replica, _ = cluster.nodes
+    keys = [key for key in KEYS if cluster.primary(key) is primary and replica in cluster.holders(key)]
+    cluster.away(replica)
+    for key in keys:
+        primary.store().put(key, b"v")
+    net.run(1)
+    cluster.ring.become(cluster.nodes, live=[node for node in cluster.nodes if node is not replica])
+    feed = primary.replicator.feeds[replica.identity.node_id]
+    assert (feed.checks_keys, feed.waiting) == (True, len(keys))
+    needed = set(slots_in(feed.recipient.needed_slots("default")))
+    assert [key for key in KEYS if slot_of(key) in needed] == [key for key in KEYS if feed.recipient.needs_key("default", key)]
+    monkeypatch.setattr(feed.recipient, "needs_key", lambda *_: pytest.fail("a key was checked"))
+    cluster.back()
+    net.until(lambda: all(replica.store().get(key) == b"v" for key in keys))
 
 
 def test_member_that_never_saw_a_key_gets_its_tombstone(net: Network) -> None:

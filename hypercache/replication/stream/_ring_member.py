@@ -38,12 +38,22 @@ class RingMember:
         is_complete = view.holds(slot, count) and not self._replicator.has_dropped_queued_keys(self._node_id)
         return is_complete or source.record(key) is not None or bool(source.tombstone(key))
 
+    def needed_slots(self, store: str) -> int:
+        replicator = self._replicator
+        if not replicator.is_settled() or replicator.has_dropped_queued_keys(self._node_id):
+            return 0
+        return replicator.ring.view.of(store).shared_with(self._node_id, replicator.replicas_of(self._keyspace.stores[store]))
+
     def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
         source, view = self._keyspace.stores[store], self._replicator.ring.view.of(store)
-        primaries = view.primaries_by(self._replicator.replicas_of(source))
+        count = self._replicator.replicas_of(source)
+        primaries, others = view.primaries_by(count), set(view.acting(count)) - {view.own_id, self._node_id}
+        if not others:
+            return []
         # The slots in which the new primary has written one of the keys again.
-        slots = {slot_of(key) for key in keys if origin_of(source.last_stamp(key)) == primaries[slot_of(key)]}
-        writers = {primaries[slot] for slot in slots} - {view.own_id, self._node_id}
+        moved = (key for key in keys if primaries[slot_of(key)] in others)
+        slots = {slot_of(key) for key in moved if origin_of(source.last_stamp(key)) == primaries[slot_of(key)]}
+        writers = {primaries[slot] for slot in slots}
         later = (key for node_id in sorted(writers) for key in self._replicator.unsettled_keys(node_id).get(store, ()))
         return sorted(key for key in later if view.unsharded or slot_of(key) in slots)
 

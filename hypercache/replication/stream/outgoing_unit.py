@@ -83,7 +83,7 @@ class OutgoingUnit(msgspec.Struct):
         singles = keys
         if store.conflict_resolver is None and writer.batches_fit:
             unbatched: Any = {**versions.stamps, **traces} if traces else versions.stamps
-            keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
+            keys = [(each[0], COPIED) if each[1].follows and _is_small(store, each[0]) else each for each in keys]
             singles, start = [], 0
             while start < len(keys) and self.size <= self.max_bytes:
                 batch, batched, individual, start = encode_records_batch(store, keys, start, unbatched)

@@ -15,6 +15,10 @@ class Recipient(Protocol):
         """Return whether it still needs a key that was queued under an earlier ring."""
         ...
 
+    def needed_slots(self, store: str) -> int:
+        """Return a slot set in which `needs_key` holds for all keys of a unit. It only saves checking a backlog key by key."""
+        ...
+
     def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
         """Return the keys that a new primary may have written together with some that were queued under an earlier ring."""
         ...
@@ -42,6 +46,10 @@ class NullRecipient:
     def needs_key(self, store: str, key: bytes) -> bool:
         """Return True."""
         return True
+
+    def needed_slots(self, store: str) -> int:
+        """Return no slots."""
+        return 0
 
     def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
         """Return no keys."""

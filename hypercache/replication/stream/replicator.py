@@ -123,6 +123,7 @@ class RingReplicator(Sink):
         begun: the forwarded requests whose writes these units may have.
         withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
         keeps_back: returns whether a member must not get a key that was queued under an earlier ring, in a unit or outside.
+        is_settled: returns True only if `keeps_back` holds for no key of a unit.
         unsettled_keys: returns the keys of a member's latest units, which another replica may lack, by store.
     """
 
@@ -140,6 +141,7 @@ class RingReplicator(Sink):
         tracer: Tracer | None = None,
         withholds: Callable[[int], bool] = lambda node_id: False,
         keeps_back: Callable[[int, Store, bytes, bool], bool] = lambda node_id, store, key, is_unit: False,
+        is_settled: Callable[[], bool] = lambda: True,
         unsettled_keys: Callable[[int], Mapping[str, Collection[bytes]]] = lambda node_id: {},
     ) -> None:
         self.ring = ring
@@ -152,6 +154,7 @@ class RingReplicator(Sink):
         self.resyncs: dict[int, set[Resync]] = {}
         self.withholds = withholds
         self.keeps_back = keeps_back
+        self.is_settled = is_settled
         self.unsettled_keys = unsettled_keys
         self._keyspace = keyspace
         self.changes = changes

@@ -24,11 +24,13 @@ from hypercache.replication.stream._relocations import Relocations
 from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
 from hypercache.replication.stream.retries import backoff_ms
+from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
 from hypercache.wire.parts import needs_fragments
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from hypercache.changes.record_batches import Keys
     from hypercache.replication.stream.request_writer import Batch, Sent
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
@@ -317,8 +319,7 @@ class UnitFeed(Feed):
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
             name, keys = popped
             if name in stores:
-                needed = [each for each in keys if self.recipient.needs_key(name, each[0])] if self.checks_keys else keys
-                unit.keys.setdefault(name, []).extend(needed)
+                unit.keys.setdefault(name, []).extend(self._needed(name, keys) if self.checks_keys else keys)
         self._units[position] = unit
         if not unit.encode(self.writer, stores, now_ms, settled, self.frame_bytes):
             self._put_back(self._units.pop(position))
@@ -328,6 +329,14 @@ class UnitFeed(Feed):
         if not (unit.keys or unit.floors):
             self._last_empty = position, self._last_with_changes
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
+
+    def _needed(self, name: str, keys: Keys) -> Keys:
+        """Return those keys that the member needs under the current ring."""
+        slots = self.recipient.needed_slots(name) if hasattr(self.recipient, "needed_slots") else 0
+        if slots == ALL_SLOTS:
+            return keys
+        is_needed = slots.to_bytes(SLOTS)
+        return [each for each in keys if is_needed[slot_of(each[0])] or self.recipient.needs_key(name, each[0])]
 
     def _fall_back(self) -> None:
         if self.supported and self._mode is not _Mode.SINGLE:
