@@ -14,7 +14,7 @@ from benchmarks.groups import fetched
 from benchmarks.processes import TWISTD, Server, answers, free_port, wait_for
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 _PLAN_SECONDS = 180.0
 _POLL_SECONDS = 0.25
@@ -54,11 +54,12 @@ class Cluster:
         self.nodes.append(self._start(f"n{number}", command, resp, listen))
         return self.nodes[-1]
 
-    def restart(self, node: Server) -> Server:
+    def restart(self, node: Server, while_down: Callable[[], object] = tuple) -> Server:
         """Kill a node, start it again with its data directory, and wait until it accepts clients."""
         process = self._started[node.name]
         process.kill()
         process.wait()
+        while_down()
         started = self.nodes[self.nodes.index(node)] = self._start(node.name, process.args, node.port, node.cluster_port)
         return started
 

@@ -126,7 +126,7 @@ class System(ABC):
         """Add a member that gets all keys."""
 
     @abstractmethod
-    def restart_replica(self) -> None:
+    def restart_replica(self, while_down: Callable[[], object] = tuple) -> None:
         """Kill a replica, and wait until it is back and in sync."""
 
     @abstractmethod
@@ -178,9 +178,9 @@ class Ours(System):
         self.servers.append(self._cluster.add())
         self._cluster.settle(len(self.servers))
 
-    def restart_replica(self) -> None:
+    def restart_replica(self, while_down: Callable[[], object] = tuple) -> None:
         """Restart a node with its data directory."""
-        self.servers[-1] = self._cluster.restart(self.servers[-1])
+        self.servers[-1] = self._cluster.restart(self.servers[-1], while_down)
         wait_until(lambda: self._cluster.page(self.servers[-1], "/health/ready"), "the node")
         wait_until(lambda: self.ask("SET restarted 1") and self.ask("DEL restarted"), "the primary")
         self._cluster.settle(len(self.servers))
@@ -224,10 +224,11 @@ class Peer(System):
         self._last_replica = self._stack.enter_context(ExitStack())
         self.servers.append(self._add_replica(self._last_replica, *self._options))
 
-    def restart_replica(self) -> None:
+    def restart_replica(self, while_down: Callable[[], object] = tuple) -> None:
         """Replace a replica: one that restarts from an AOF needs a full copy too."""
         self._last_replica.close()
         self.servers.pop()
+        while_down()
         self.join()
 
     def copy_to_standby(self) -> None:

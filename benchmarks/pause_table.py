@@ -25,6 +25,9 @@ _MONITORING_COUNT: Final = 10
 _HANDSHAKES_COUNT: Final = 500
 _READ_BYTES: Final = 1 << 16
 _SWAPPED_SHARE: Final = 5
+_BACKLOG_SHARE: Final = 11
+"""At the default size, the writes that a replica has missed nearly fill its outbox."""
+
 _LIBRARY: Final = "#!lua name=slow\nfor i = 1, 5e6 do end redis.register_function('slow', function() return 1 end)"
 
 
@@ -128,6 +131,10 @@ class Work(msgspec.Struct, frozen=True):
 
 def _save_and_write(system: System, data: Data) -> None:
     system.save(meanwhile=partial(data.add, system, max(1, data.keys // 10)))
+
+
+def _restart_and_write(system: System, data: Data) -> None:
+    system.restart_replica(partial(data.add, system, max(1, data.size // _BACKLOG_SHARE)))
 
 
 def _rename(system: System, _: Data) -> None:
@@ -236,6 +243,7 @@ WORKS: Final = {
     "indexing": Work(_index, applies=lambda data: KINDS[data.kind].schema, has_peer=False),
     "rename": Work(_rename, applies=_is_large),
     "snapshot-write": Work(_save_and_write, changes_data=True),
+    "peer-restart-write": Work(_restart_and_write, nodes_min=2, changes_data=True),
     "expiry": Work(_wait_until_empty, _set_deadline, changes_data=True),
     "field-expiry": Work(
         _wait_for_field_expiry, _set_field_deadline, lambda data: data.kind == "field-ttls" and _is_large(data), changes_data=True

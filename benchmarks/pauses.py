@@ -34,8 +34,8 @@ TARGET_MS: Final = 25.0
 _SIZE: Final = 1_000_000
 _QUICK_SIZE: Final = 10_000
 _PAUSE_US: Final = 1000
-_REPAIR_KEYS_PER_SECOND: Final = 100_000
-"""The rate of the default interval at the default size."""
+_REPAIR_SECONDS: Final = 10.0
+"""The default interval, which grows with the size. With a shorter one, the nodes are never idle."""
 
 _SETUPS: Final = {"one": Setup(1, sharding="off", log=True), "three": Setup(3, sharding="off", log=True)}
 _SHAPES: Final = (SMALL, LARGE)
@@ -94,7 +94,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), size: int | None = N
     size = size or (_QUICK_SIZE if quick else _SIZE)
     cases = selected(only, size)
     print(f"The longest waits in ms. The peer is {next(iter(installed_peers()))}.")
-    results = [list(_measure_all(cases, max(1.0, size / _REPAIR_KEYS_PER_SECOND))) for _ in range(rounds)]
+    results = [list(_measure_all(cases, _REPAIR_SECONDS * max(1, size / _SIZE))) for _ in range(rounds)]
     return [row_of(case, *zip(*each, strict=True)) for case, *each in zip(cases, *results, strict=True)]
 
 
