@@ -229,7 +229,7 @@ manifest: kubernetes
 # Frameworks that use Redis (tests/frameworks). They get their own environments, because they need different versions of redis-py and RedisVL.
 FRAMEWORKS := $(VENV)/frameworks
 DEBIAN_FRAMEWORKS := haproxy php-cli php-illuminate-cache php-illuminate-config php-illuminate-events php-illuminate-queue
-DEBIAN_FRAMEWORKS += php-illuminate-redis php-predis php-redis ruby-sidekiq
+DEBIAN_FRAMEWORKS += php-illuminate-redis php-predis php-redis ruby-sidekiq slapd
 frameworks: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_FRAMEWORKS) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_FRAMEWORKS) || true
 	@$(call pip_install,locks/frameworks.txt,$(FRAMEWORKS))

@@ -99,7 +99,7 @@ class RemoteError(HyperCacheError):
 
 
 class AuthenticationError(HyperCacheError):
-    """A peer failed to prove its identity. The text goes to the log; the peer receives only the code 0x0005."""
+    """A peer or a client failed to prove its identity. The text goes to the log; they receive only 0x0005 or ``-WRONGPASS``."""
 
 
 class RequestError(HyperCacheError):

@@ -349,6 +349,59 @@ class ILoader(Interface):
         """Release connections: the node is stopping."""
 
 
+class IClientAuthenticatorFactory(Interface):
+    """Plug-in that adds a way for Redis clients to log in, such as tokens or a directory."""
+
+    name = Attribute("str: the name in the configuration (resp.authenticators).")
+
+    def authenticator(settings, reactor):  # noqa: N805
+        """Return the `IClientAuthenticator` for one node, proxy or worker. The reactor may not run yet.
+
+        Args:
+            settings: the process's `hypercache.config.Settings`.
+            reactor: its reactor.
+
+        Raises:
+            ConfigurationError: the settings are incomplete. The text says what to do.
+        """
+
+
+class IClientAuthenticator(Interface):
+    """Checks the credentials of AUTH and HELLO that match no local password."""
+
+    def authenticate(credentials):  # noqa: N805
+        """Return the result, or a Deferred that fires with it. The method may also be ``async``. It must not block.
+
+        At most 256 calls are in progress. One that takes 5 s is cancelled. Then, and after an unexpected exception, the next
+        authenticator is tried.
+
+        Args:
+            credentials: a `hypercache.access.Credentials`.
+
+        Returns:
+            A `hypercache.access.Login`, or None to leave the credentials to the next authenticator.
+
+        Raises:
+            AuthenticationError: the login is refused, and no other authenticator is tried. The text is logged, so it must not
+                contain the password. The client gets only ``-WRONGPASS``.
+        """
+
+    def close():
+        """Release connections: the process is stopping."""
+
+
+class IAuditObserver(Interface):
+    """Plug-in that receives the events of the audit log, with or without ``audit.file``."""
+
+    name = Attribute("str: the plug-in's name.")
+
+    def on_event(event):  # noqa: N805
+        """Handle a `hypercache.access.AuditEvent` of this process. It must not block. An exception is logged.
+
+        No event is dropped, so a client can cause any number of calls.
+        """
+
+
 class IConflictResolver(Interface):
     """Resolves a conflict between two concurrent writes of a key (docs/internals/replication.md, "Conflicts")."""
 

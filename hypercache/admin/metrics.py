@@ -125,6 +125,7 @@ CLIENTS: Final = Section(
         MetricSpec("throttled_writes", "hypercache_throttled_writes", _COUNTER, "Waits of writes for an index that lags."),
         MetricSpec("received_bytes", "hypercache_clients_received_bytes", _COUNTER, "Bytes received from clients."),
         MetricSpec("sent_bytes", "hypercache_clients_sent_bytes", _COUNTER, "Bytes of replies to clients."),
+        MetricSpec("audit_dropped", "hypercache_audit_dropped_events", _COUNTER, "Events that were not written to audit.file."),
     )
 )
 STORES: Final = Section(

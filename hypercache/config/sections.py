@@ -75,6 +75,7 @@ class RespSettings(_Section, frozen=True):
     replica_buffer: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BUFFER_BYTES
     replica_json: bool = False
     sentinel_master: Annotated[str, Spec(choices=("source", "local"))] = "source"
+    authenticators: tuple[str, ...] = ()
 
 
 class RespClusterSettings(_Section, frozen=True):
@@ -344,6 +345,25 @@ class RemoteSettings(_Section, frozen=True):
     rate: Annotated[int, Spec(unit="bytes")] = 0
 
 
+class JWTSettings(_Section, frozen=True):
+    """``[jwt]``: the bundled authenticator for tokens."""
+
+    keys: str = ""
+    issuer: str = ""
+    audience: tuple[str, ...] = ()
+    user_claim: str = "sub"
+    users: tuple[str, ...] = ()
+    keys_ca: Annotated[str, Spec(path=True)] = ""
+    keys_token_file: Annotated[str, Spec(path=True)] = ""
+
+
+class AuditSettings(_Section, frozen=True):
+    """``[audit]``: the log of logins, denials and administrative commands."""
+
+    file: Annotated[str, Spec(path=True)] = ""
+    max_size: Annotated[int, Spec(unit="bytes")] = _limits.AUDIT_FILE_MAX_BYTES
+
+
 class Settings(_Section, frozen=True):
     """All settings of a node."""
 
@@ -373,6 +393,8 @@ class Settings(_Section, frozen=True):
     search: SearchSettings = SearchSettings()
     remote: RemoteSettings = RemoteSettings()
     remote_tls: TLSSettings = TLSSettings(clients="require")
+    jwt: JWTSettings = JWTSettings()
+    audit: AuditSettings = AuditSettings()
 
 
 @cache

@@ -13,7 +13,9 @@ from zope.interface import classImplements
 import hypercache.plugins
 from hypercache.errors import PluginError
 from hypercache.interfaces import (
+    IAuditObserver,
     IAuthProviderFactory,
+    IClientAuthenticatorFactory,
     IConflictResolver,
     IEvictionPolicy,
     IFrameLayerFactory,
@@ -76,6 +78,8 @@ class Plugins(msgspec.Struct, frozen=True):
     converters: tuple[Any, ...] = ()  # `IRDBConverter` objects
     store_plugins: dict[str, Any] = {}  # `IStorePluginFactory` objects, by name
     packages: frozenset[str] = frozenset()  # the modules in `hypercache.plugins` of `found`, and the packages of their code
+    authenticators: dict[str, Any] = {}  # `IClientAuthenticatorFactory` objects, by name
+    audit_observers: dict[str, Any] = {}  # `IAuditObserver` objects, by name
 
     @property
     def capabilities(self) -> int:
@@ -118,6 +122,8 @@ def load_plugins(settings: PluginSettings) -> Plugins:
         converters=tuple(taken[IRDBConverter].values()),
         store_plugins=taken[IStorePluginFactory],
         packages=frozenset(findings.packages),
+        authenticators=taken[IClientAuthenticatorFactory],
+        audit_observers=taken[IAuditObserver],
     )
 
 

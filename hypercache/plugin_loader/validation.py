@@ -9,12 +9,15 @@ from typing import TYPE_CHECKING, Any, Final
 from zope.interface.exceptions import Invalid
 from zope.interface.verify import verifyObject
 
+from hypercache.access._factories import TokenAuthenticatorFactory
 from hypercache.changes.version_vectors import LaterStamp
 from hypercache.cluster_state.definitions import is_resolver_name
 from hypercache.errors import PluginError, SchemaError
 from hypercache.interfaces import (
     IAsyncCommand,
+    IAuditObserver,
     IAuthProviderFactory,
+    IClientAuthenticatorFactory,
     IConflictResolver,
     IEvictionPolicy,
     IFrameLayerFactory,
@@ -54,6 +57,8 @@ INTERFACES: Final = (
     IStorePluginFactory,
     IModuleDeclaration,
     IRDBConverter,
+    IClientAuthenticatorFactory,
+    IAuditObserver,
 )
 """The interfaces that a plug-in may provide."""
 
@@ -85,6 +90,8 @@ _BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
     IRDBConverter: frozenset((OWN_MODULE_TYPE,)),
     IStorePluginFactory: frozenset(),
     IConflictResolver: frozenset((LaterStamp.name,)),
+    IClientAuthenticatorFactory: frozenset((TokenAuthenticatorFactory.name,)),
+    IAuditObserver: frozenset(),
 }
 
 
@@ -249,6 +256,8 @@ _RULES: Final[Mapping[Any, Callable[[Admission, Any], Any]]] = {
     IRDBConverter: Admission._check_converter,
     IStorePluginFactory: Admission._accept,
     IConflictResolver: Admission._check_resolver,
+    IClientAuthenticatorFactory: Admission._accept,
+    IAuditObserver: Admission._accept,
 }
 
 

@@ -37,6 +37,7 @@ class Session:
         "asking",
         "authenticated",
         "blocked",
+        "cancel_expiry",
         "capabilities",
         "certified",
         "channels",
@@ -81,6 +82,7 @@ class Session:
         "selected_ms",
         "server",
         "store",
+        "subject",
         "synced_ms",
         "trace",
         "tracking",
@@ -108,6 +110,8 @@ class Session:
         self.library_version: bytes = b""
         self.capabilities = ""  # one letter for each capability from CLIENT CAPA
         self.certified = ""  # the user named by the client certificate; empty for none
+        self.subject = ""  # who has logged in, according to an authenticator (`hypercache.access.Login`)
+        self.cancel_expiry: Callable[[], None] | None = None  # None if the login does not expire
         # `closing`: close the connection after the current reply. `foreign`: it closes because the peer speaks HTTP.
         self.closing = self.foreign = False
         self.withheld_error = ""  # the error in place of which the connection closes (`hypercache.resp.execution.failover`)
@@ -145,6 +149,12 @@ class Session:
     def trust(self) -> None:
         """Make this an internal session without ACL checks. The sender is privileged or has checked the permissions."""
         self.account, self.authenticated = NODE, True
+
+    def end_login(self) -> None:
+        """Forget the subject and the expiry that an authenticator has given."""
+        if self.cancel_expiry is not None:
+            self.cancel_expiry()
+        self.subject, self.cancel_expiry = "", None
 
     def use_database(self, number: int, store: StoreLike) -> None:
         """Select the store of a database number. ``number`` is -1 if the client named the store."""
@@ -194,6 +204,7 @@ class Session:
         self.use_database(0, store)
         self.resp = 2  # the protocol version of the replies, 2 or 3
         self.name: bytes = b""
+        self.end_login()
         self.account = self.server.users.default
         self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are allowed
         self.server.users.login_by_certificate(self)

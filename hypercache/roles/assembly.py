@@ -22,6 +22,7 @@ from hypercache.roles.drain import Drain
 from hypercache.roles.environment import NodeEnvironment, StorePersistence
 from hypercache.roles.maintenance import Maintenance
 from hypercache.roles.ordered_services import OrderedServices, Step
+from hypercache.roles.wiring._client_access import client_access
 from hypercache.roles.wiring.client_port import (
     hold_script_changes,
     make_client_factory,
@@ -148,6 +149,7 @@ def _services(
         await ports.listen("resp", server.clients)
         await ports.listen_for_cluster_clients(RedisClusterFactory(server.clients), port.withdraw_cluster_client_address)
 
+    yield from client_access(env, server.clients)
     if server.tier is not None:
         yield Step("storage tier", server.tier.start, server.tier.stop)
     if server.loading is not None:

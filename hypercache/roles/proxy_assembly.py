@@ -12,6 +12,7 @@ from hypercache.listeners import Listeners
 from hypercache.net.addresses import parse_address
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.roles.ordered_services import OrderedServices, Step
+from hypercache.roles.wiring._client_access import client_access
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.proxy import ProxyWiring
@@ -107,6 +108,7 @@ def _services(env: Environment, parts: ProxyParts) -> Iterator[Service]:
         await ports.close("resp")
         await close_clients_gracefully(parts.clients, env.reactor)
 
+    yield from client_access(env, parts.clients)
     yield Step("tracer", stop=env.tracer.stop)
     # The ports open first, because the proxy advertises their addresses.
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))

@@ -14,6 +14,7 @@ SAMPLE_STATS: dict[str, Any] = {
         "accepted": 2,
         "rejected": 3,
         "cut": 4,
+        "audit_dropped": 3,
         "throttled": 7,
         "throttled_writes": 8,
         "received_bytes": 5,

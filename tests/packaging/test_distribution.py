@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.testing import MemoryReactorClock
 
+from hypercache.access._factories import check_authenticators
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.tracing.spans import make_exporter
@@ -65,13 +66,15 @@ def _exporter() -> object:
     [
         ("redis", "redis", _storage(RedisBackendFactory, "redis", "redis://127.0.0.1")),
         ("postgres", "psycopg", _storage(PostgresBackendFactory, "postgres", "postgresql://u@127.0.0.1/d")),
+        ("jwt", "jwt", lambda: check_authenticators(load_settings("", ["resp.authenticators=jwt"]), {})),
         ("otel", "opentelemetry.sdk.trace", _exporter),
     ],
 )
 def test_missing_extra_is_reported_with_its_pip_command(
     monkeypatch: pytest.MonkeyPatch, extra: str, module: str, start: Callable[[], object]
 ) -> None:
-    monkeypatch.delitem(sys.modules, "hypercache.net.tracing.otlp", raising=False)
+    for user in ("hypercache.net.tracing.otlp", "hypercache.access._jwt"):
+        monkeypatch.delitem(sys.modules, user, raising=False)
     monkeypatch.setitem(sys.modules, module, None)
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     command = shlex.join(["pip", "install", *(requirement.partition(">")[0] for requirement in extras[extra])])

@@ -11,7 +11,10 @@ from tests.plugins.conftest import ROOT
 FILE = re.compile(r"^`(\S+)`:\n\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
-@pytest.mark.parametrize(("page", "name"), [("plugins.md", "hypercache-echo"), ("index-plugin.md", "hypercache-lookup")])
+@pytest.mark.parametrize(
+    ("page", "name"),
+    [("plugins.md", "hypercache-echo"), ("index-plugin.md", "hypercache-lookup"), ("authentication.md", "hypercache-ldap")],
+)
 def test_the_page_shows_the_files_of_the_example_as_they_are(page: str, name: str) -> None:
     example = ROOT / "examples" / name
     shown = dict(FILE.findall((ROOT / "docs" / "guide" / page).read_text()))

@@ -17,6 +17,7 @@ import msgspec
 from hypercache.admin.dashboard._limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
 from hypercache.errors import CommandError, HyperCacheError
 from hypercache.resp import Session
+from hypercache.resp.acl._audit import COMMAND, shown
 from hypercache.resp.acl.rules import hashed
 
 if TYPE_CHECKING:
@@ -107,21 +108,36 @@ class Logins:
             raise ApiError(403, self._policy.refusal)
         if not server.users.settled:
             raise ApiError(503, "the users are not loaded yet")
-        session = Session(0, server.keyspace, server, server.keyspace.now_ms)
-        session.address = peer_address(request)
+        session = self._session(request)
+        account = server.users.get(user.encode())
+        is_open = account is not None and account.user.enabled and account.user.nopass
+        if is_open and not self._policy.trusts(request):
+            refusal = "a user without a password may log in only from where the client port can be reached"
+            server.users.refuse(session, user.encode(), refusal)
+            raise ApiError(403, refusal)
         try:
             server.users.authenticate(session, user.encode(), password.encode())
         except CommandError:
             raise ApiError(401, "wrong user name or password, or the user is disabled") from None
-        is_open = session.account.user.nopass
-        if is_open and not self._policy.trusts(request):
-            raise ApiError(403, "a user without a password may log in only from where the client port can be reached")
         if len(self._logins) >= DASHBOARD_LOGINS_MAX_COUNT:
             del self._logins[next(iter(self._logins))]
         token = secrets.token_urlsafe(32)
         password_hash = None if is_open else hashed(password.encode())
         self._logins[token] = _Login(session.account.name, password_hash, self._seconds() + DASHBOARD_LOGIN_SECONDS)
         return token
+
+    def audit(self, request: Request, user: str, route: str, arguments: Iterable[bytes | str]) -> None:
+        """Report a request that changes something to the audit log."""
+        texts = tuple(map(shown, arguments))
+        self._server.users.audit.record(
+            self._session(request), COMMAND, user=user, command=route, arguments=texts, context="dashboard"
+        )
+
+    def _session(self, request: Request) -> Session:
+        server = self._server
+        session = Session(0, server.keyspace, server, server.keyspace.now_ms)
+        session.address = peer_address(request)
+        return session
 
     def open_user(self, request: Request) -> str | None:
         """Return the user that the sender of a request may log in as without a password, if any."""

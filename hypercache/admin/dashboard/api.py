@@ -63,6 +63,15 @@ class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ApiError(400, "the key is not in base64") from None
 
 
+_CHANGES: Final[dict[str, Callable[[Arguments], tuple[bytes | str, ...]]]] = {
+    "slowlog/reset": lambda _: (),
+    "clients/kill": lambda arguments: (arguments.member, str(arguments.client)),
+    "key/delete": lambda arguments: (arguments.store, arguments.key_bytes()),
+    "key/expire": lambda arguments: (arguments.store, arguments.key_bytes()),
+}
+"""The routes that change something, and their arguments for the audit log."""
+
+
 class DataAccess(msgspec.Struct, frozen=True):
     """Dependencies of the routes for logins and keys. A storage node has none."""
 
@@ -134,7 +143,10 @@ class Api:
             raise ApiError(400, f"bad request: {error}") from None
         if route in self._public:
             return await self._public[route](request, arguments)
-        return await self._for_users[route](self._data.logins.user_of(request), arguments)
+        user = self._data.logins.user_of(request)
+        if route in _CHANGES:
+            self._data.logins.audit(request, user, route, _CHANGES[route](arguments))
+        return await self._for_users[route](user, arguments)
 
     @property
     def _data(self) -> DataAccess:

@@ -33,6 +33,7 @@ WORK: Final = {
     "raft": "raft raft_driver raft_stores persistence.raft",
     "cluster-state": "cluster cluster_state",
     "cluster-links": "net.peers net.streams net.layers net.auth cluster.links",
+    "authentication": "access",
     "tls": "net.tls",
     "standby": "remote",
     "external-replica": "external_replicas replication.outbound",

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.resp.acl._audit import DENIED
+from hypercache.resp.acl.permissions import AUTH
 from hypercache.resp.commands.server.client import describe
 from hypercache.resp.replies import array, bulk, described, double
 
@@ -69,10 +71,13 @@ class DenialLog:
         ``context`` default to those of the session.
         """
         self.counts[reason] += 1
+        context = context or ("multi" if session.transaction is not None else "toplevel")
+        if reason != AUTH:
+            session.server.users.audit.record(session, DENIED, reason=reason, object=name, context=context.removeprefix("toplevel"))
         client = session.server.clients.get(session.client_id)
         entry = _Entry(
             reason,
-            context or ("multi" if session.transaction is not None else "toplevel"),
+            context,
             name,
             session.account.name.encode() if user is None else user,
             session.keyspace.now_ms,

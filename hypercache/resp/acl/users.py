@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.resp.acl._audit import LOGIN, LOGIN_FAILED, Audit
 from hypercache.resp.acl.account import DEFAULT, GONE, Account
 from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.resp.acl.log import DenialLog
@@ -35,6 +36,7 @@ _AS_SET: Final = b"as-set"
 _REVOKED_MAX_COUNT: Final = 16
 _GUESTS_MAX_COUNT: Final = 256
 _WRONGPASS: Final = "WRONGPASS invalid username-password pair or user is disabled."
+_REFUSED: Final = error(_WRONGPASS)
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -102,6 +104,9 @@ class Users:
         self.settled = True  # whether the users are loaded. Until then, no client is authenticated implicitly.
         self.all_channels = False  # whether new selectors allow all channels (``acl-pubsub-default``)
         self.denials = DenialLog()
+        self.audit = Audit(server)
+        # Begins to check a name and a password, and reports whether the session is logged in; None without authenticators.
+        self.authenticate_externally: Callable[[Session, bytes, bytes, Callable[[bool], None]], None] | None = None
         self.password = password
 
     @property
@@ -163,20 +168,45 @@ class Users:
         return account
 
     def authenticate(self, session: Session, name: bytes, password: bytes) -> None:
-        """Log the session in. Raises CommandError for an unknown or disabled user or a wrong password."""
+        """Log the session in with a local password. Raises CommandError for an unknown or disabled user or a wrong password."""
         account = self.get(name)
         if account is None or not _password_matches(account.user, password):
-            command = session.current_request[0] if session.current_request else b"AUTH"
-            self.denials.add(session, AUTH, command, name)
+            self.refuse(session, name, "wrong password, or the user does not exist or is disabled")
             raise CommandError(_WRONGPASS)
-        session.account, session.authenticated = account, True
+        self.admit(session, account, "password")
+
+    def needs_authenticator(self, session: Session, request: list[bytes], name: bytes, password: bytes) -> bool:
+        """Return whether the credentials of a request match no local password, and `defer_login` can check them."""
+        if self.authenticate_externally is None or session.current_request is not request:
+            return False
+        account = self.get(name)
+        # Clients send a token with the name "default". That user's `nopass` must not let an invalid one pass.
+        return account is None or (account is self.default and self.is_open) or not _password_matches(account.user, password)
+
+    def defer_login(self, session: Session, name: bytes, password: bytes, reply: Callable[[], bytes]) -> None:
+        """Pass credentials to the authenticators. ``reply`` is called once the session is logged in."""
+        begin = self.authenticate_externally
+        assert begin is not None
+        session.later = lambda done: begin(session, name, password, lambda accepted: done(reply() if accepted else _REFUSED))
+
+    def admit(self, session: Session, account: Account, authenticator: str, subject: str = "") -> None:
+        """Log a session in, in place of its previous login."""
+        session.end_login()
+        session.account, session.authenticated, session.subject = account, True, subject
+        if self.audit.on_event:
+            self.audit.record(session, LOGIN, authenticator=authenticator)
+
+    def refuse(self, session: Session, name: bytes, reason: str, subject: str = "") -> None:
+        """Record a failed login. The session keeps its previous one."""
+        self.denials.add(session, AUTH, session.current_request[0] if session.current_request else b"AUTH", name)
+        self.audit.record(session, LOGIN_FAILED, user=name, subject=subject, reason=reason)
 
     def login_by_certificate(self, session: Session, name: str = "") -> None:
         """Log the session in as the user named by its certificate, if that exists. ``name`` defaults to the previous one."""
         session.certified = name or session.certified
         account = self.get(session.certified.encode()) if session.certified else None
         if account is not None and account.user.enabled:
-            session.account, session.authenticated = account, True
+            self.admit(session, account, "certificate")
 
     # Changes
 

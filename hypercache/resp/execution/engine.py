@@ -41,6 +41,7 @@ class Engine(Executor):
     """
 
     __slots__ = (
+        "_audit",
         "_awaited",
         "_get",
         "_has_large_reply",
@@ -74,6 +75,9 @@ class Engine(Executor):
         # The batch at the head of the stalled requests whose replies are pending.
         self._awaited: PendingBatch | None = None
         self._shown: list[bytes] | None = None  # a request that MONITOR has seen, and that runs from the start after a wait
+        # Gets each request once; None without an audit log. The node of the client audits a forwarded one.
+        audit = session.server.users.audit
+        self._audit = audit.receiver_for(session) if audit.on_event and session.client_id and not session.forwarded else None
         self._replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
         # Whether `feed` and `run` may return large replies as a list of chunks, which avoids a copy.
         self.returns_chunks = False
@@ -125,6 +129,7 @@ class Engine(Executor):
             self._session.server.channels.leave_all(self._session)
         self._session.server.monitor.leave(self._session)
         self._session.server.trackers.stop(self._session)
+        self._session.end_login()
         self.stalled_requests = []
         self._unread = []
         self.stop_waking()
@@ -292,6 +297,8 @@ class Engine(Executor):
                 execute = self._execute_watched if self._due or session.trace is not None else self._chosen()
             if session.server.monitor.is_observed and request is not self._shown:
                 session.server.monitor.observe(session, request)
+            if self._audit is not None:
+                self._audit(request)
             reply = execute(request)
             if reply is None:
                 self.stalled_requests = [request, *pending]
@@ -442,7 +449,10 @@ class Engine(Executor):
         return self._send(entries)
 
     def _observe_batched(self, count: int) -> None:
-        """Show the commands of a batch to MONITOR and the sampler, which have seen only its first."""
+        """Show the commands of a batch to MONITOR, the sampler and the audit log, which have seen only its first."""
+        if self._audit is not None:
+            for request in self.stalled_requests[1:count]:
+                self._audit(request)
         monitor = self._session.server.monitor
         if monitor.is_observed:
             for request in self.stalled_requests[1:count]:

@@ -6,6 +6,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core import COMPILED
+from hypercache.resp.acl._audit import is_audited
 from hypercache.resp.built_in import built_in_commands
 from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.execution.call import explain
@@ -51,8 +52,10 @@ def _core_for(server: ServerContext) -> Any:
         served.pop("hypercache.fetch", None)
     core = SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
     entries = [each for entry in server.table.commands.values() for each in (entry, *entry.subcommands.values())]
-    direct = frozenset(each.name for each in entries if each.direct)
+    # Only the Python engine reports commands to the audit log.
+    audited = {each.name for each in entries if is_audited(each)} if server.users.audit.on_event else set()
+    direct = frozenset(each.name for each in entries if each.direct) - audited
     quiet = frozenset(each.name for each in entries if each.direct == "quiet")
-    core.serve(served, server.table.commands.values(), direct, quiet)
+    core.serve(served, [each for each in server.table.commands.values() if each.name not in audited], direct, quiet)
     server.channels.fan_out = core.fan_out
     return core

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
+from hypercache.resp.acl._audit import DENIED
 from hypercache.resp.commands.server.transactions import name_after_select, selected_store
 from hypercache.resp.execution.call import INTERNAL_ERROR, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.failover import closes_connection, may_block
@@ -107,6 +108,7 @@ class Executor:
         permissions = session.account.permissions
         if not session.authenticated and not entry.before_auth:
             if not session.server.sentinel.is_public(entry, request):
+                session.server.users.audit.record(session, DENIED, reason="not logged in", object=entry.name)
                 return self._refuse(entry, "NOAUTH Authentication required.")
             permissions = None
         denial = None if permissions is None else permissions.denial(entry, request, selected_store(session))

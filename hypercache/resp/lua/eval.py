@@ -16,7 +16,7 @@ from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.metadata.traits import JOINS_BATCH
+from hypercache.resp.metadata.traits import AUDITED, JOINS_BATCH
 from hypercache.resp.replies import OK, ONE, ZERO, array, bulk, bulk_or_nil, error
 from hypercache.resp.reply_scanner import text_of
 from hypercache.resp.table import Command, CommandFunction, command, container
@@ -313,6 +313,7 @@ def show(session: Session, args: list[bytes]) -> bytes | None:
     syntax="[async=(ASYNC|SYNC)]",
     tips="request_policy:all_nodes response_policy:all_succeeded",
     complexity="O(N) for N scripts",
+    traits={AUDITED},
 )
 @forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:

@@ -14,6 +14,7 @@ from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.glob import Glob
 from hypercache.resp.lua.eval import forward_from_proxy, kill_anywhere, parse_script_numkeys, runs_script
 from hypercache.resp.lua.shebang import read_header
+from hypercache.resp.metadata.traits import AUDITED
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, bulks, described, nil, set_of, simple, text
 from hypercache.resp.table import command, container
 from hypercache.scripting.libraries import Library, LibraryFunction, duplicate_function
@@ -72,6 +73,7 @@ _command = partial(command, group=_GROUP, since="7.0.0")
 _changes_libraries = partial(
     _command,
     belongs="scripting write",
+    traits={AUDITED},
     wants=lambda request: "FUNCTIONS",
     tips="request_policy:all_shards response_policy:all_succeeded",
 )

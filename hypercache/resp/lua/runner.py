@@ -13,6 +13,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.limits import BUSY_SECONDS, MIB
 from hypercache.listeners import Listeners
+from hypercache.resp.acl._audit import is_audited
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_slot, joined, other_databases
@@ -384,6 +385,8 @@ class Scripting:
         if denial is not None:
             self._server.users.denials.add(run.caller, denial.reason, denial.name, context="lua")
             return denial.script_error()
+        if self._server.users.audit.on_event and is_audited(entry):
+            self._server.users.audit.command(run.caller, entry, request, run.store.name, "lua")
         writes = "write" in entry.flags
         if run.reads_only and (writes or COUNTS_AS_WRITE in entry.traits):
             return "Write commands are not allowed from read-only scripts."

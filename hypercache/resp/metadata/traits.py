@@ -59,6 +59,12 @@ SELECTS_STORE: Final = Trait("selects_store")
 SKIP_SLOWLOG: Final = Trait("skip_slowlog")
 """Never in the slow log, because its commands are logged individually or it contains a password."""
 
+AUDITED: Final = Trait("audited")
+"""Is in the audit log, with its first argument, although it is not in the category ``@admin`` and flushes no store."""
+
+SKIP_AUDIT: Final = Trait("skip_audit")
+"""Is not in the audit log despite the category ``@admin``, because clients or replicas send it all the time."""
+
 WAITS: Final = Trait("waits")
 """Its client counts as blocked until the reply, although it waits for no key."""
 

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from hypercache.access._audit_file import RotatedFile
+from hypercache.access._factories import check_authenticators
 from hypercache.cluster.nodes.bootstrap import check_bootstrap
 from hypercache.config import ClusterSettings, Reading, Settings, names_in
 from hypercache.config.choices import choose
@@ -84,6 +86,9 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
     if role != "storage":
         yield partial(stores_by_number, settings.resp)
         yield partial(event_classes, settings.resp)
+        yield partial(check_authenticators, settings, plugins.authenticators)
+        if settings.audit.file:
+            yield partial(RotatedFile(settings.audit).check, settings.node.data_dir)
     if role == "node" and settings.resp_cluster.listen.strip():
         # Otherwise it uses the interface of ``resp``.
         yield partial(make_endpoint, settings.resp_cluster.listen, f"{CLUSTER_CLIENTS}.listen", reactor)

@@ -185,6 +185,7 @@ def client_stats(clients: ClientFactory) -> Mapping[str, int]:
         "throttled_writes": clients.server.stats.throttled_writes,
         "received_bytes": clients.bytes_in,
         "sent_bytes": clients.bytes_out,
+        "audit_dropped": clients.server.users.audit.dropped,
     }
 
 

@@ -13,7 +13,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR
 from hypercache.resp.commands.cluster import shard_queries as queries
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.internal_request import finish_call
-from hypercache.resp.metadata.traits import READS_STORE
+from hypercache.resp.metadata.traits import READS_STORE, SKIP_AUDIT
 from hypercache.resp.replies import OK, array, error, integer, nil, text
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import internal_session
@@ -121,7 +121,7 @@ def open_(session: Session, args: list[bytes]) -> None:
     "Returns the next page of the selected store's snapshot.",
     complexity="O(N) for N bytes in the values that begin in the page",
     reaches=queries.reads_all_keys,
-    traits={READS_STORE},
+    traits={READS_STORE, SKIP_AUDIT},
 )
 def read(session: Session, args: list[bytes]) -> bytes | None:
     """Reply with a number of keys and the next bytes of their RDB entries; nil at the end. An error skips nothing."""

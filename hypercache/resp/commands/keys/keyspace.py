@@ -21,6 +21,7 @@ from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.metadata_flush import reply_after_flush
 from hypercache.resp.execution.read_only import require_flushable, require_writable
 from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.traits import AUDITED
 from hypercache.resp.replies import OK, Pieces, array, bulk, bulk_or_nil, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Shares, Walk, command
@@ -279,6 +280,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
     "Swaps two databases.",
     since="4.0.0",
     syntax="#index1 #index2",
+    traits={AUDITED},
     direct="reload",
     databases=lambda request: request[1:],
     complexity="O(1), or O(N) for N keys with persistence or replicas",

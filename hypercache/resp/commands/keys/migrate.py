@@ -16,6 +16,7 @@ from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.execution.batch import batch_request, marks_request, run_batch
 from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.metadata.traits import AUDITED
 from hypercache.resp.replies import OK, error, null_array, simple
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.resp.table import command
@@ -223,6 +224,7 @@ def _parse(args: list[bytes]) -> _MigrateRequest:
     since="2.6.0",
     access="RW access delete",
     belongs="keyspace dangerous",
+    traits={AUDITED},
     answers_later=True,
     syntax=(
         'host #port key_or_empty_string=(&key|"") #destination-db #timeout [COPY] [REPLACE] '

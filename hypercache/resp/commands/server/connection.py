@@ -94,17 +94,20 @@ def echo(session: Session, args: list[bytes]) -> bytes:
     complexity="O(N) for N passwords of the user",
     traits={SKIP_SLOWLOG},
 )
-def auth(session: Session, args: list[bytes]) -> bytes:
+def auth(session: Session, args: list[bytes]) -> bytes | None:
     """Authenticate: ``AUTH [username] password``."""
     if len(args) > 3:
         raise CommandError("ERR syntax error")
-    users = session.server.users
+    users, name = session.server.users, args[1] if len(args) == 3 else DEFAULT.encode()
+    if users.needs_authenticator(session, args, name, args[-1]):
+        users.defer_login(session, name, args[-1], lambda: OK)
+        return None
     if len(args) == 2 and users.default.user.nopass:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user. "
             "Are you sure your configuration is correct?"
         )
-    users.authenticate(session, args[1] if len(args) == 3 else DEFAULT.encode(), args[-1])
+    users.authenticate(session, name, args[-1])
     return OK
 
 
@@ -119,7 +122,7 @@ def auth(session: Session, args: list[bytes]) -> bytes:
     complexity="O(1)",
     traits={ALLOW_BUSY},
 )
-def hello(session: Session, args: list[bytes]) -> bytes:
+def hello(session: Session, args: list[bytes]) -> bytes | None:
     """Choose the protocol version: ``HELLO [2|3 [AUTH user password] [SETNAME name]]``."""
     version = session.resp
     credentials: tuple[bytes, bytes] | None = None
@@ -143,12 +146,20 @@ def hello(session: Session, args: list[bytes]) -> bytes:
             option_name = args[i].decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Syntax error in HELLO option '{option_name}'")
     if credentials is not None:
-        session.server.users.authenticate(session, *credentials)
+        users = session.server.users
+        if users.needs_authenticator(session, args, *credentials):
+            users.defer_login(session, *credentials, partial(_greet, session, version, name))
+            return None
+        users.authenticate(session, *credentials)
     if not session.authenticated and session.server.sentinel.requires_auth:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
             "option can be used to authenticate the client and select the RESP protocol version at the same time"
         )
+    return _greet(session, version, name)
+
+
+def _greet(session: Session, version: int, name: bytes | None) -> bytes:
     if name is not None:
         session.name = name
     session.resp = version

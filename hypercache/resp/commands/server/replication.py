@@ -11,7 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.cluster.shard_queries import reads_all_keys
 from hypercache.resp.external_replicas import ExternalReplicas, Handshake
-from hypercache.resp.metadata.traits import ALLOW_PAUSED, NO_MULTI, READS_ALL_STORES
+from hypercache.resp.metadata.traits import ALLOW_PAUSED, NO_MULTI, READS_ALL_STORES, SKIP_AUDIT
 from hypercache.resp.replies import OK
 from hypercache.resp.session import REPLY_OFF
 from hypercache.resp.table import Command, command
@@ -54,7 +54,7 @@ def _gateway(session: Session) -> ExternalReplicas:
     "admin noscript loading stale allow_busy",
     "An internal command for configuring the replication stream.",
     since="3.0.0",
-    traits={ALLOW_PAUSED, NO_MULTI},
+    traits={ALLOW_PAUSED, NO_MULTI, SKIP_AUDIT},
 )
 def replconf(session: Session, args: list[bytes]) -> bytes:
     """Take a replica's options, or its acknowledgement, which gets no reply."""

@@ -7,6 +7,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.metadata.traits import SKIP_AUDIT
 from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulks, described, integer, text, verbatim
 from hypercache.resp.sentinel import is_stack_exchange
 from hypercache.resp.table import Command, command, container
@@ -30,6 +31,7 @@ _command = partial(command, group=_GROUP)
     group="server",
     since="2.8.12",
     belongs="admin dangerous",
+    traits={SKIP_AUDIT},
     direct="quiet",
     complexity="O(N) for N members",
 )

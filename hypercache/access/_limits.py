@@ -1,0 +1,42 @@
+"""The limits that only `hypercache.access` uses."""
+
+from typing import Final
+
+from hypercache.limits import KIB, MIB
+
+# A longer name or password is refused without calling an authenticator. A client that is not logged in cannot send one anyway.
+CREDENTIALS_MAX_BYTES: Final = 16 * KIB
+# The calls of one authenticator that may be unanswered. Further attempts wait for a place.
+ATTEMPTS_MAX_COUNT: Final = 256
+# For each authenticator, including that wait. The call is then cancelled, and the next authenticator is tried.
+ATTEMPT_SECONDS: Final = 5.0
+# A later expiry is brought forward to this, so that any number fits in a timer.
+LOGIN_MAX_SECONDS: Final = 10 * 365 * 86400.0
+
+# By how much the issuer's clock may be ahead when it sets `nbf`.
+NOT_BEFORE_SKEW_SECONDS: Final = 2
+# The keys that are tried for one token. Several fit only if the token or the keys have no id.
+KEYS_TRIED_MAX_COUNT: Final = 8
+RSA_MIN_BITS: Final = 2048
+KEYS_MAX_BYTES: Final = MIB
+KEYS_FETCH_SECONDS: Final = 4.0
+# How often the keys are read, and the shortest interval if tokens that no key verifies keep arriving.
+KEYS_FILE_SECONDS: Final = 5.0, 0.1
+KEYS_URL_SECONDS: Final = 60.0, 1.0
+# For that long after such tokens have found no new key, only so many wait for the next reading. Others are refused at once, so
+# that a flood of forged tokens does not take the places of valid ones.
+KEYS_UNCHANGED_SECONDS: Final = 5.0
+KEYS_WAITERS_MAX_COUNT: Final = 32
+
+# The failed logins and denials that are written to the audit file. Further ones are dropped.
+AUDIT_FAILURES_PER_SECOND_COUNT: Final = 10
+AUDIT_FAILURES_BURST_COUNT: Final = 1000
+# The events that may wait for the disk. Further ones are dropped.
+AUDIT_QUEUE_MAX_COUNT: Final = 20_000
+# Events are collected for this long before they are written.
+AUDIT_DELAY_SECONDS: Final = 0.02
+# Dropped events are reported at most this often.
+AUDIT_DROPPED_SECONDS: Final = 1.0
+AUDIT_OLD_FILES_COUNT: Final = 4
+# How long a process that stops waits for the last events to be written.
+AUDIT_STOP_SECONDS: Final = 2.0

@@ -1,0 +1,69 @@
+"""Construction of the authenticators and the audit log of a client port."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import maybeDeferred
+from twisted.logger import Logger
+from zope.interface.exceptions import Invalid
+from zope.interface.verify import verifyObject
+
+from hypercache.access._audit_file import AuditFile, RotatedFile
+from hypercache.access._authenticators import Authenticators
+from hypercache.access._factories import factories_named
+from hypercache.errors import ConfigurationError
+from hypercache.interfaces import IClientAuthenticator
+from hypercache.net.log_limiter import LogLimiter
+from hypercache.plugin_loader.validation import violation
+from hypercache.roles.ordered_services import Step
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from twisted.application.service import Service
+
+    from hypercache.access import AuditEvent
+    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.roles.environment import Environment
+
+_log = Logger()
+
+
+def client_access(env: Environment, clients: ClientFactory) -> Iterator[Service]:
+    """Set both up, and yield their services, which must stop after the clients. Raises ConfigurationError."""
+    settings, users = env.settings, clients.server.users
+    users.audit.node = env.name
+    if settings.audit.file:
+        rotated = RotatedFile(settings.audit)
+        rotated.check(settings.node.data_dir)
+        file = AuditFile(rotated, users.audit, env.reactor)
+        users.audit.on_event.subscribe(file.add)
+        yield Step("audit log", stop=file.stop)
+    for name, observer in env.plugins.audit_observers.items():
+        failures = LogLimiter(_log, env.reactor, f"failures of the plug-in {name}")
+        users.audit.on_event.subscribe(partial(_notify, env, observer, failures))
+    if created := {each.name: _create(env, each) for each in factories_named(settings, env.plugins.authenticators)}:
+        authenticators = Authenticators(created, clients, clock=env.reactor, wall=env.wall, timer=env.timer)
+        users.authenticate_externally = authenticators.begin
+        yield Step("authenticators", stop=authenticators.close)
+
+
+def _create(env: Environment, factory: Any) -> Any:
+    try:
+        created = factory.authenticator(env.settings, env.reactor)
+        verifyObject(IClientAuthenticator, created, tentative=True)
+    except ConfigurationError:
+        raise
+    except Invalid as error:
+        raise ConfigurationError(f"resp.authenticators: {factory.name}: {violation(IClientAuthenticator, error)}") from None
+    except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
+        raise ConfigurationError(f"resp.authenticators: {factory.name} has failed: {type(error).__name__}: {error}") from None
+    return env.stopwatch.watched(IClientAuthenticator, created, factory.name)
+
+
+def _notify(env: Environment, observer: Any, failures: LogLimiter, event: AuditEvent) -> None:
+    maybeDeferred(env.stopwatch.call, observer.name, observer.on_event, event).addErrback(
+        lambda failure: failures.error("on_event of the plug-in {name} failed", name=observer.name, log_failure=failure)
+    )

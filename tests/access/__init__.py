@@ -1,0 +1,1 @@
+"""Client authenticators, tokens and the audit log."""
