@@ -65,6 +65,10 @@ remote:
     # The networks that may use a LoadBalancer. Empty: all.
     loadBalancerSourceRanges: []
 
+kubernetesApi:
+  # Mounts ca.crt and token at /run/secrets/kubernetes, with which jwt.keys can be the API server (docs/guide/authentication.md).
+  enabled: false
+
 zones:
   # Spreads pods, replicas and voters over availability zones, and not only over hosts. Requires Kubernetes 1.35.
   enabled: false

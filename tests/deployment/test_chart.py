@@ -22,7 +22,7 @@ ALL_OPTIONS = [
     "--set=existingSecret=credentials,tls.existingSecret=certificate,storage.className=fast,imagePullSecrets[0].name=registry",
     "--set=networkPolicy.enabled=true,networkPolicy.monitoring[0].namespaceSelector.matchLabels.team=monitoring",
     "--set=serviceMonitor.enabled=true,backup.enabled=true,backup.existingClaim=backups,backup.keep=2",
-    "--set=nodeSelector.pool=cache,tolerations[0].operator=Exists",
+    "--set=nodeSelector.pool=cache,tolerations[0].operator=Exists,kubernetesApi.enabled=true",
 ]
 S3 = "--set=backup.enabled=true,backup.s3.url=s3://bucket/nightly/,backup.s3.existingSecret=aws"
 PROXIES = "--set=proxy.replicas=2,proxy.workers=3"
@@ -134,6 +134,22 @@ def test_values_that_cannot_work_are_refused(value, cause):
     done = run("helm", "template", "cache", CHART, "--kube-version=1.34.0", f"--set={value}")
     assert done.returncode == 1
     assert cause in done.stderr
+
+
+def test_recipe_for_service_accounts_gives_nodes_and_proxies_the_files_that_it_names(tmp_path):
+    page = (CHART.parents[1] / "docs" / "guide" / "authentication.md").read_text()
+    (tmp_path / "values.yaml").write_text(page.split("```yaml\n")[1].partition("```")[0])
+    specs = [
+        each
+        for (kind, _), each in rendered_by_name(PROXIES, f"--values={tmp_path / 'values.yaml'}").items()
+        if kind == "StatefulSet"
+    ]
+    assert len(specs) == 2
+    for pod in (each["template"]["spec"] for each in specs):
+        (container,) = pod["containers"]
+        assert {"name": "kubernetes", "mountPath": "/run/secrets/kubernetes", "readOnly": True} in container["volumeMounts"]
+        assert "kubernetes" in [each["name"] for each in pod["volumes"]]
+        assert any("jwt.users" in each and "system:serviceaccount:shop:billing=billing" in each for each in container["args"])
 
 
 def test_an_empty_list_of_peers_admits_nobody():

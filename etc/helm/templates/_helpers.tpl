@@ -106,6 +106,9 @@ volumeMounts:
   {{- if .Values.tls.existingSecret }}
   - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
   {{- end }}
+  {{- if (.Values.kubernetesApi).enabled }}
+  - {name: kubernetes, mountPath: /run/secrets/kubernetes, readOnly: true}
+  {{- end }}
 {{- end }}
 
 {{- define "hypercache.secretVolumes" -}}
@@ -114,6 +117,13 @@ volumeMounts:
 {{- if .Values.tls.existingSecret }}
 - name: tls
   secret: {secretName: {{ quote .Values.tls.existingSecret }}, defaultMode: 0440}
+{{- end }}
+{{- if (.Values.kubernetesApi).enabled }}
+- name: kubernetes
+  projected:
+    sources:
+      - serviceAccountToken: {path: token}
+      - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
 {{- end }}
 {{- end }}
 

@@ -7,7 +7,7 @@ It works on a copy, because a parent chart shares the values, and a second call 
 {{- $_ := set . "Values" $values }}
 {{- /* The values of an earlier chart, which helm upgrade --reuse-values keeps, lack this section. */}}
 {{- $_ := set $values "remote" (merge ($values.remote | default dict) (dict "tls" dict "service" (dict "type" "ClusterIP" "port" 10379))) }}
-{{- range $section := list $values $values.remote $values.tls $values.persistence $values.proxy $values.zones $values.disruptionBudget $values.networkPolicy $values.serviceMonitor $values.backup }}
+{{- range $section := list $values $values.remote $values.tls $values.persistence $values.proxy $values.kubernetesApi $values.zones $values.disruptionBudget $values.networkPolicy $values.serviceMonitor $values.backup }}
   {{- if and $section (not (kindIs "invalid" $section.enabled)) }}
     {{- $_ := set $section "enabled" (has (toString $section.enabled | lower) (list "true" "yes" "on" "1")) }}
   {{- end }}
