@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.resp.metadata.traits import AUDITED
 from hypercache.resp.replies import OK, bulks, error
 from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import Shares, call, decode_reply, gather_command, has_key_access, require_key_access
@@ -71,7 +70,6 @@ _command = partial(gather_command, group="search", belongs="search")
         "[LANGUAGE:language] [SCORE:%score] [MAXTEXTFIELDS] [NOHL] SCHEMA:field..."
     ),
     complexity="O(1), then O(N) in the background for N keys",
-    traits={AUDITED},
     cluster_wide=True,
 )
 def ft_create(session: Session, args: list[bytes]) -> Any:
@@ -121,7 +119,6 @@ def _adapt_drop_reply(session: Session, reply: bytes) -> bytes:
     timeout=DELETE_TIMEOUT_SECONDS,
     belongs="search dangerous",
     adapt_reply=_adapt_drop_reply,
-    traits={AUDITED},
 )
 def ft_dropindex(session: Session, args: list[bytes]) -> Any:
     """Delete the documents first, so that an interrupted command can be repeated."""

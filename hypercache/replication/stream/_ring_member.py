@@ -9,7 +9,7 @@ from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Keyspace
@@ -44,16 +44,19 @@ class RingMember:
             return 0
         return replicator.ring.view.of(store).shared_with(self._node_id, replicator.replicas_of(self._keyspace.stores[store]))
 
-    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
+    def related_keys(self, store: str, keys: Collection[bytes]) -> list[bytes]:
         source, view = self._keyspace.stores[store], self._replicator.ring.view.of(store)
         count = self._replicator.replicas_of(source)
         primaries, others = view.primaries_by(count), set(view.acting(count)) - {view.own_id, self._node_id}
         if not others:
             return []
-        # The slots in which the new primary has written one of the keys again.
-        moved = (key for key in keys if primaries[slot_of(key)] in others)
-        slots = {slot_of(key) for key in moved if origin_of(source.last_stamp(key)) == primaries[slot_of(key)]}
-        writers = {primaries[slot] for slot in slots}
+
+        def rewritten(some: Iterable[bytes]) -> set[int]:
+            """Return the slots in which the new primary has written one of some keys again."""
+            return {slot_of(key) for key in some if origin_of(source.last_stamp(key)) == primaries[slot_of(key)]}
+
+        writers = {primaries[slot] for slot in rewritten(key for key in keys if primaries[slot_of(key)] in others)}
+        slots = rewritten(keys) if writers else ()
         later = (key for node_id in sorted(writers) for key in self._replicator.unsettled_keys(node_id).get(store, ()))
         return sorted(key for key in later if view.unsharded or slot_of(key) in slots)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection
 
 
 class Recipient(Protocol):
@@ -19,7 +19,7 @@ class Recipient(Protocol):
         """Return a slot set in which `needs_key` holds for all keys of a unit. It only saves checking a backlog key by key."""
         ...
 
-    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
+    def related_keys(self, store: str, keys: Collection[bytes]) -> list[bytes]:
         """Return the keys that a new primary may have written together with some that were queued under an earlier ring."""
         ...
 
@@ -51,7 +51,7 @@ class NullRecipient:
         """Return no slots."""
         return 0
 
-    def related_keys(self, store: str, keys: Iterable[bytes]) -> list[bytes]:
+    def related_keys(self, store: str, keys: Collection[bytes]) -> list[bytes]:
         """Return no keys."""
         return []
 
