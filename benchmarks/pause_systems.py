@@ -11,7 +11,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import jwt
 import redis
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from benchmarks import load
 from benchmarks.clusters import cluster
@@ -137,12 +140,18 @@ class System(ABC):
 class Ours(System):
     """HyperCache, with a round of background repair per ``repair_seconds``."""
 
-    def __init__(self, setup: Setup, stack: ExitStack, repair_seconds: float) -> None:
+    def __init__(self, setup: Setup, stack: ExitStack, repair_seconds: float, *, tokens: bool = False) -> None:
         super().__init__(setup, stack)
+        self._key = rsa.generate_private_key(65537, 2048)
         self.repair_seconds = repair_seconds
         settings = [*node_settings(setup, self._directory), "persistence.rewrite_after=0", "remote.listen=0"]
         # A node that joins gets a copy, as a new replica of the peer does.
         settings += [f"replication.replicas={setup.nodes + 1}", f"replication.repair_interval={repair_seconds}"]
+        if tokens:
+            keys = self._directory / "keys.pem"
+            keys.write_bytes(self._key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
+            settings += ["resp.authenticators=jwt", f"jwt.keys={keys}", "jwt.issuer=issuer", "jwt.audience=cache"]
+            settings.append(f"audit.file={self._directory / 'audit.log'}")
         self._cluster = stack.enter_context(cluster(setup.nodes, *settings))
         self._find_primary()
 
@@ -198,6 +207,10 @@ class Ours(System):
             both.connect()
             both.disconnect()
 
+    def token(self, user: str, seconds: int) -> str:
+        """Return an RS256 token that the nodes accept."""
+        return jwt.encode({"iss": "issuer", "aud": "cache", "sub": user, "exp": int(time.time()) + seconds}, self._key, "RS256")
+
     def repair(self) -> None:
         """Wait for a round of background repair."""
         time.sleep(self.repair_seconds)
@@ -237,7 +250,7 @@ class Peer(System):
 
 
 @contextmanager
-def systems(setup: Setup, repair_seconds: float) -> Iterator[tuple[Ours, Peer]]:
+def systems(setup: Setup, repair_seconds: float, *, tokens: bool = False) -> Iterator[tuple[Ours, Peer]]:
     """Run HyperCache and the peer."""
     with ExitStack() as stack:
-        yield Ours(setup, stack, repair_seconds), Peer(setup, stack)
+        yield Ours(setup, stack, repair_seconds, tokens=tokens), Peer(setup, stack)

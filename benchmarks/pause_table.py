@@ -14,15 +14,18 @@ import redis
 
 from benchmarks.cases import LARGE, RANDOM, REPEATED, SMALL
 from benchmarks.pause_systems import wait_until
+from hypercache.resp.replies import bulks
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from benchmarks.pause_systems import System
+    from benchmarks.pause_systems import Ours, System
 
 _IDLE_SECONDS: Final = 1.0
 _MONITORING_COUNT: Final = 10
 _HANDSHAKES_COUNT: Final = 500
+_LOGINS_COUNT: Final = 1000
+_LOGIN_SECONDS: Final = 5
 _READ_BYTES: Final = 1 << 16
 _SWAPPED_SHARE: Final = 5
 _BACKLOG_SHARE: Final = 11
@@ -113,6 +116,7 @@ class Work(msgspec.Struct, frozen=True):
         applies: whether it is crossed with some data. None if it runs once, without keys.
         share: divides the size.
         nodes_min: the number of nodes that it needs.
+        tokens: whether the nodes accept tokens, and write an audit log.
         has_peer: whether Valkey has a counterpart. If not, `run` gets only HyperCache.
         changes_data: whether the data must be created again afterwards.
         changes_servers: whether the servers must be replaced afterwards.
@@ -124,6 +128,7 @@ class Work(msgspec.Struct, frozen=True):
     share: int = 1
     nodes_min: int = 1
     tls: bool = False
+    tokens: bool = False
     has_peer: bool = True
     changes_data: bool = False
     changes_servers: bool = False
@@ -224,6 +229,24 @@ def _shake(session: ssl.SSLObject) -> bool:
     return False
 
 
+def _log_in(system: Ours, _: Data) -> None:
+    """Send an AUTH with a token on many connections at once, and wait until the token's expiry has closed them."""
+    system.ask("ACL SETUSER service on")
+    with ExitStack() as stack:
+        address = "127.0.0.1", system.servers[0].port
+        sockets = []
+        for _number in range(_LOGINS_COUNT):
+            sockets.append(stack.enter_context(socket.create_connection(address, 60)))
+            sockets[-1].sendall(b"PING\r\n")
+            sockets[-1].recv(_READ_BYTES)
+        request = bulks([b"AUTH", system.token("service", _LOGIN_SECONDS).encode()])
+        for connection in sockets:
+            connection.sendall(request)
+        for expected in (b"+OK\r\n", b""):
+            if any(connection.recv(_READ_BYTES) != expected for connection in sockets):
+                raise SystemExit("a login has failed, or has not expired")
+
+
 def _is_large(data: Data) -> bool:
     return data.shape == LARGE
 
@@ -263,4 +286,5 @@ WORKS: Final = {
         changes_servers=True,
     ),
     "handshakes": Work(_storm, applies=None, tls=True),
+    "logins": Work(_log_in, applies=None, has_peer=False, tokens=True),
 }

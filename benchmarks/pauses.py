@@ -110,16 +110,17 @@ def row_of(case: Case, ours: Sequence[Pause], peers: Sequence[Pause | None]) -> 
 
 def _measure_all(cases: Sequence[Case], repair_seconds: float) -> Iterator[tuple[Pause, Pause | None]]:
     """Yield our pause and the peer's for each case. Servers and data are kept for the next case if possible."""
-    running: Setup | None = None
+    running: tuple[Setup, bool] | None = None
     held: dict[System, Data] = {}
     dumps: dict[Data, bytes] = {}
     with ExitStack() as stack:
         for case in cases:
             work = WORKS[case.work]
             setup = msgspec.structs.replace(_SETUPS[case.setup], tls=work.tls)
-            if setup != running:
+            if (setup, work.tokens) != running:
                 stack.close()
-                both, running, held = stack.enter_context(systems(setup, repair_seconds)), setup, {}
+                both = stack.enter_context(systems(setup, repair_seconds, tokens=work.tokens))
+                running, held = (setup, work.tokens), {}
             began = time.monotonic()
             pauses = [_measure(case, system, held, dumps) for system in both[: 1 + case.has_peer]]
             waits = " | ".join(f"{each.wait_ms:.0f} ms ({each.note})" for each in pauses)
