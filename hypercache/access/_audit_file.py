@@ -5,13 +5,14 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import stat
 from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
 from select import PIPE_BUF
 from threading import Thread
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -39,12 +40,13 @@ if TYPE_CHECKING:
     from hypercache.resp.acl._audit import Audit, AuditEvent
 
 _log = Logger()
+_DESCRIPTOR: Final = re.compile(r"/dev/std(out|err)|/(dev|proc/\w+)/fd/\d+")
 
 
 class RotatedFile:
     """A file to which several processes append, and that any of them or another program may rotate.
 
-    It is opened for each write, so a renamed or deleted file is replaced at once. A device or a pipe is never rotated.
+    It is opened for each write, so a renamed or deleted file is replaced at once. Only a regular file is rotated.
     """
 
     def __init__(self, settings: AuditSettings) -> None:
@@ -55,6 +57,8 @@ class RotatedFile:
     def check(self, data_dir: str) -> None:
         """Raise ConfigurationError unless the file can be written. The data directory may not exist yet."""
         path = self._path
+        if 0 < self._max_bytes < PIPE_BUF:
+            raise ConfigurationError(f"audit.max_size = {self._max_bytes}: must be 0 or at least {PIPE_BUF} bytes; add a unit")
         if path.is_dir():
             raise ConfigurationError(f"audit.file = {str(path)!r} is a directory")
         if not path.parent.exists() and path.parent == Path(data_dir).absolute():
@@ -72,7 +76,7 @@ class RotatedFile:
         """Return False if the file has been rotated instead."""
         descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)
         try:
-            if not stat.S_ISREG(os.fstat(descriptor).st_mode) or self._path.parts[1:] in (("dev", "stdout"), ("dev", "stderr")):
+            if not stat.S_ISREG(os.fstat(descriptor).st_mode) or _DESCRIPTOR.fullmatch(str(self._path)):
                 _write_all(descriptor, lines)
                 return True
             fcntl.flock(descriptor, fcntl.LOCK_EX)

@@ -63,3 +63,10 @@ def check_authenticators(settings: Settings, installed: Mapping[str, Any]) -> No
     for factory in factories_named(settings, installed):
         if isinstance(factory, TokenAuthenticatorFactory):
             factory.check(settings)
+
+
+def authenticator_warnings(settings: Settings) -> list[str]:
+    """Return a warning if ``[jwt]`` has settings that have no effect."""
+    is_enabled = TokenAuthenticatorFactory.name in (name.casefold() for name in settings.resp.authenticators)
+    is_unused = not is_enabled and (settings.jwt.keys or settings.jwt.issuer)
+    return ['no token is accepted despite the settings in [jwt]; add "jwt" to resp.authenticators'] if is_unused else []

@@ -41,7 +41,7 @@ class TokenAuthenticator:
 
     async def authenticate(self, credentials: Credentials) -> Login | None:
         """Return the login of a valid token, or None for a password that is no token. Raises AuthenticationError."""
-        token = credentials.password.strip()
+        token = credentials.password.strip().removeprefix(b"Bearer ")
         # The header is a JSON object in base64.
         if not (token.startswith((b"ey", b"ew")) and token.count(b".") == 2):
             return None
@@ -56,6 +56,8 @@ class TokenAuthenticator:
         if claims is None:
             await self._keys.reread()
             claims = self._claims(token, header)
+        if not self._keys.current:
+            raise AuthenticationError(f"there are no keys yet: {self._keys.failure}")
         if claims is None:
             raise AuthenticationError(f"no key verifies the signature (alg {header.get('alg')}, kid {header.get('kid')})")
         return Login(self._user(claims, credentials.user), int(claims["exp"]), claims.get("sub") or "")

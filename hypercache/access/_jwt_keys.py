@@ -30,6 +30,7 @@ from hypercache.access._limits import (
     KEYS_MAX_BYTES,
     KEYS_UNCHANGED_SECONDS,
     KEYS_URL_SECONDS,
+    KEYS_WAIT_SECONDS,
     KEYS_WAITERS_MAX_COUNT,
     RSA_MIN_BITS,
 )
@@ -164,6 +165,7 @@ class Keys:
         self._reactor = reactor
         self._interval, self._min_interval = KEYS_URL_SECONDS if source.is_url else KEYS_FILE_SECONDS
         self._text, self.current = ("", []) if source.is_url else source.read()
+        self.failure = "the first reading has not ended"  # why the last reading has failed
         self._outage = Outage(_log, reactor, "the keys for tokens cannot be read", "the keys for tokens can be read again")
         self._waiting: list[Deferred[None]] = []  # for the next reading that begins
         self._resuming: deque[Deferred[None]] = deque()
@@ -174,7 +176,7 @@ class Keys:
         self._timer: Any = reactor.callLater(0 if source.is_url else self._interval, self._begin)
 
     def reread(self) -> Deferred[None]:
-        """Fire when the keys have been read again, or at once if too many tokens wait for that in vain."""
+        """Fire when the keys have been read again or that takes too long, and at once if too many tokens wait for that in vain."""
         if self._reactor.seconds() < self._unchanged_until and len(self._waiting) >= KEYS_WAITERS_MAX_COUNT:
             return succeed(None)
         waiter: Deferred[None] = Deferred()
@@ -182,7 +184,7 @@ class Keys:
         if len(self._waiting) == 1 and self._timer is not None:
             self._timer.cancel()
             self._schedule()
-        return waiter
+        return waiter.addTimeout(KEYS_WAIT_SECONDS, self._reactor, lambda *_: None)
 
     def close(self) -> None:
         """Stop reading."""
@@ -213,6 +215,7 @@ class Keys:
             return
         before, now = self._text, self._reactor.seconds()
         if isinstance(result, Exception):
+            self.failure = str(result)
             self._outage.failed(f"{result}; {'the last good keys stay in use' if self.current else 'no token is accepted yet'}")
         else:
             self._outage.worked()

@@ -20,6 +20,8 @@ KEYS_TRIED_MAX_COUNT: Final = 8
 RSA_MIN_BITS: Final = 2048
 KEYS_MAX_BYTES: Final = MIB
 KEYS_FETCH_SECONDS: Final = 4.0
+# How long a token waits for new keys. It is below `ATTEMPT_SECONDS`, so that the token is refused, and not passed on.
+KEYS_WAIT_SECONDS: Final = 4.0
 # How often the keys are read, and the shortest interval if tokens that no key verifies keep arriving.
 KEYS_FILE_SECONDS: Final = 5.0, 0.1
 KEYS_URL_SECONDS: Final = 60.0, 1.0

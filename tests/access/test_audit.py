@@ -70,6 +70,12 @@ def test_no_administrative_command_passes_the_compiled_engine_unseen(cluster):
     assert [each[0] for each in commands(cluster)] == [each.name for each in entries]
 
 
+def test_internal_command_of_a_client_is_reported():
+    cluster = Guarded(1, "cluster.sharding=off")
+    cluster.admin.ask("HYPERCACHE.BATCH", 0, 0, 1, "FLUSHDB")
+    assert commands(cluster) == [("hypercache.batch",)]
+
+
 def test_flush_in_a_script_is_reported():
     # Scripts must return to the greenlet that has built the cluster, which rules the fixture out.
     cluster = Guarded()
@@ -85,9 +91,15 @@ def test_no_event_has_a_password_a_token_or_a_value():
     for command in (
         ("AUTH", "hidden"),
         ("AUTH", token, "hidden"),
+        ("ACL", "SETUSER", "billing", ">hidden"),
+        ("AUTH", "hidden", "billing"),
         ("HELLO", 2, "AUTH", "admin", "hidden"),
         ("ACL", "SETUSER", "app", "on", ">hidden", "<hidden", "#hidden", "hidden", "(~a >hidden)", "~app:*", "+get"),
         ("ACL", "SETUSER", ">hidden"),
+        ("ACL", "SETUSER", "app on >hidden", "(>hidden ~a)", "~* <hidden"),
+        ("CONFIG", "SET", "requirepass hidden", ""),
+        ("REPLICAOF", "redis://app:hidden@10.0.0.1", "x"),
+        ("HYPERCACHE.BATCH", 0, 0, 1, "hidden"),
         ("ACL", "DRYRUN", "admin", "SET", "a", "hidden"),
         ("CONFIG", "SET", "requirepass", "hidden", "masterauth", "hidden"),
         ("CONFIG", "SET", "maxmemory", "requirepass", "hidden"),
@@ -102,7 +114,7 @@ def test_no_event_has_a_password_a_token_or_a_value():
     cluster.logged_in("token").ask("SET", "other", "hidden")
     assert "hidden" not in repr(cluster.events)
     assert token[:20] not in repr(cluster.events)
-    assert commands(cluster)[0] == ("acl|setuser", "app", "on", *["(redacted)"] * 5, "~app:*", "+get")
+    assert commands(cluster)[1] == ("acl|setuser", "app", "on", *["(redacted)"] * 5, "~app:*", "+get")
     assert ("config|set", "requirepass", "masterauth") in commands(cluster)
 
 

@@ -122,7 +122,10 @@ def test_writers_share_the_rotation_and_the_files_stay_limited(tmp_path, lines, 
     assert len({line for each in tmp_path.iterdir() for line in each.read_text().splitlines()}) == kept
 
 
-@pytest.mark.parametrize(("name", "cause"), [("", "is a directory"), ("missing/log", "its directory does not exist")])
-def test_unusable_path_is_refused(tmp_path, name, cause):
+@pytest.mark.parametrize(
+    ("name", "size", "cause"),
+    [("", 0, "is a directory"), ("missing/log", 0, "directory does not exist"), ("log", 64, "add a unit")],
+)
+def test_unusable_setting_is_refused(tmp_path, name, size, cause):
     with pytest.raises(ConfigurationError, match=cause):
-        RotatedFile(AuditSettings(str(tmp_path / name))).check("data")
+        RotatedFile(AuditSettings(str(tmp_path / name), size)).check("data")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hmac
 import json
+import re
 import time
 
 import jwt
@@ -14,8 +15,8 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
 from hypercache.access import Credentials, Login
-from hypercache.access._factories import TokenAuthenticatorFactory, check_authenticators
-from hypercache.access._limits import KEYS_MAX_BYTES, KEYS_WAITERS_MAX_COUNT
+from hypercache.access._factories import TokenAuthenticatorFactory, authenticator_warnings, check_authenticators
+from hypercache.access._limits import ATTEMPT_SECONDS, KEYS_MAX_BYTES, KEYS_WAITERS_MAX_COUNT
 from hypercache.config import load_settings
 from hypercache.errors import AuthenticationError, ConfigurationError
 from tests.access.tokens import AUDIENCE, ISSUER, SETTINGS, claims_with, key, key_server, key_set
@@ -68,7 +69,7 @@ def by_hand(header, secret=b""):
 def test_valid_token_gives_its_user_subject_and_expiry(file, signer):
     expires = int(time.time()) + 100
     token = key(*signer).token(exp=expires, name="Zoë", aud=["other", AUDIENCE], nbf=int(time.time()) + 1, iat=expires)
-    assert Verifier(file, "jwt.user_claim=name").begin(f"{token}\r\n") == [Login("Zoë", expires, "billing")]
+    assert Verifier(file, "jwt.user_claim=name").begin(f"Bearer {token}\r\n") == [Login("Zoë", expires, "billing")]
 
 
 REFUSED = {
@@ -183,6 +184,11 @@ def test_bad_setting_is_named(file, setting, message):
         check_authenticators(load_settings("", [*SETTINGS, f"jwt.keys={file}", setting]), {})
 
 
+def test_settings_without_the_authenticator_cause_a_warning():
+    counts = [len(authenticator_warnings(load_settings("", each))) for each in ([], SETTINGS, SETTINGS[1:])]
+    assert counts == [0, 0, 1]
+
+
 def test_new_key_works_at_once_and_a_removed_one_stops_working(file):
     verify = Verifier(file)
     file.write_text(key_set(key("a"), key("b")))
@@ -199,7 +205,7 @@ def test_keys_of_a_url_rotate_and_outlast_an_outage(tmp_path):
     with key_server(tmp_path, key_set(key("a"))) as server:
         server.status = 503
         verify = Verifier(server.url, f"jwt.keys_ca={server.ca}", f"jwt.keys_token_file={tmp_path / 'token'}")
-        assert "no key verifies" in verify(key("a").token())
+        assert re.search("no keys yet: .*503", verify(key("a").token()))
         server.status = 200
         assert verify(key("a").token()) == "billing"
         assert server.requests[-1]["Authorization"] == "Bearer own-token"
@@ -215,7 +221,7 @@ def test_keys_of_a_url_rotate_and_outlast_an_outage(tmp_path):
 
 def test_keys_of_a_server_with_an_unknown_certificate_are_not_used(tmp_path):
     with key_server(tmp_path, key_set(key("a"))) as server:
-        assert "no key verifies" in Verifier(server.url)(key("a").token())
+        assert "CERTIFICATE_VERIFY_FAILED" in Verifier(server.url)(key("a").token())
         assert server.requests == []
 
 
@@ -239,6 +245,14 @@ def test_all_tokens_of_a_new_key_wait_for_one_request(tmp_path):
         results = [verify.begin(token) for _ in range(100)]
         verify.clock.advance(0)
         assert (len(server.requests), {each[0].user for each in results}) == (2, {"billing"})
+
+
+def test_token_is_refused_before_its_attempt_ends_if_the_keys_hang(file):
+    verify = Verifier(file)
+    verify.clock.callInThread = lambda _: None
+    results = verify.begin(key("b").token())
+    verify.clock.advance(ATTEMPT_SECONDS - 0.5)
+    assert "no key verifies" in results[0]
 
 
 def test_key_with_an_algorithm_accepts_only_that(tmp_path):

@@ -55,7 +55,7 @@ class Tokens(StreamingCredentialProvider):
 
 
 def events_in(path):
-    return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
+    return [json.loads(line) for line in path.read_text().splitlines() if line.startswith("{")] if path.exists() else []
 
 
 @pytest.mark.parametrize(
@@ -100,13 +100,20 @@ def test_clients_work_through_several_token_lifetimes_and_a_key_rotation(tmp_pat
 
 
 @pytest.mark.trial
-def test_workers_share_the_audit_file_and_check_tokens(tmp_path):
+@pytest.mark.parametrize("file", ["audit.log", "/dev/stdout"])
+def test_workers_share_the_audit_file_and_check_tokens(tmp_path, file):
     (tmp_path / "keys").write_text(key("a").pem)
-    audit = tmp_path / "audit.log"
     with ProcessCluster(tmp_path, "resp.password=secret") as cluster, ExitStack() as stack:
         stack.enter_context(cluster.add().client(password="secret")).acl_setuser("billing", enabled=True, commands=["+@all"])
-        settings = (*SETTINGS, f"jwt.keys={tmp_path / 'keys'}", f"audit.file={audit}", "proxy.workers=2", "cluster.listen=0")
+        settings = (
+            *SETTINGS,
+            f"jwt.keys={tmp_path / 'keys'}",
+            f"audit.file={tmp_path / file}",
+            "proxy.workers=2",
+            "cluster.listen=0",
+        )
         proxy = cluster.add(*settings, role="proxy")
+        audit = proxy.log if file == "/dev/stdout" else tmp_path / file
         for _ in range(4):
             assert stack.enter_context(proxy.client(password=key("a").token())).config_resetstat()
         wait_until(lambda: len(events_in(audit)) == 8, what="the events")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from base64 import urlsafe_b64encode
 from http.client import HTTPException
 from itertools import pairwise
@@ -102,6 +103,23 @@ async def test_only_the_own_page_and_valid_logins_are_served(cluster):
     call = await log_in(node, **credentials)
     await call("logout")
     await call("clients", 401)
+
+
+@pytest.mark.medium
+@pytest_twisted.ensureDeferred
+async def test_logins_and_changes_are_in_the_audit_log(cluster, tmp_path):
+    (node,) = await cluster(1, "resp.password=secret", f"audit.file={(path := tmp_path / 'audit.log')}")
+    await node.execute("ACL", "SETUSER", "ann", "on", ">pw", "~*", "+@all", "-client")
+    assert (await node.http("/api/login", {"user": "ann", "password": "wrong"}))[0] == 401
+    call = await log_in(node, "ann", "pw")
+    await call("slowlog")
+    await call("key/delete", key=encoded("gone"))
+    await call("clients", 403)
+    await until(lambda: path.exists() and "denied" in path.read_text())
+    events = [each for each in map(json.loads, path.read_text().splitlines()) if each.get("user") == "ann"]
+    assert [each["event"] for each in events] == ["login-failed", "login", "command", "denied"]
+    assert {each["address"][:10] for each in events} == {"127.0.0.1:"}
+    assert (events[2]["command"], events[2]["arguments"]) == ("key/delete", ["default", "gone"])
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,6 @@ import msgspec
 from hypercache.admin.dashboard._limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
 from hypercache.errors import CommandError, HyperCacheError
 from hypercache.resp import Session
-from hypercache.resp.acl._audit import COMMAND, shown
 from hypercache.resp.acl.rules import hashed
 
 if TYPE_CHECKING:
@@ -126,12 +125,9 @@ class Logins:
         self._logins[token] = _Login(session.account.name, password_hash, self._seconds() + DASHBOARD_LOGIN_SECONDS)
         return token
 
-    def audit(self, request: Request, user: str, route: str, arguments: Iterable[bytes | str]) -> None:
-        """Report a request that changes something to the audit log."""
-        texts = tuple(map(shown, arguments))
-        self._server.users.audit.record(
-            self._session(request), COMMAND, user=user, command=route, arguments=texts, context="dashboard"
-        )
+    def audit(self, request: Request, kind: str, **texts: str | tuple[str, ...]) -> None:
+        """Report a request to the audit log."""
+        self._server.users.audit.record(self._session(request), kind, context="dashboard", **texts)
 
     def _session(self, request: Request) -> Session:
         server = self._server

@@ -29,6 +29,7 @@ from hypercache.admin.responses import json_body
 from hypercache.admin.traffic import Traffic, summarize
 from hypercache.errors import CommandError, InspectionError
 from hypercache.limits import TRAFFIC_INTERVAL_SECONDS
+from hypercache.resp.acl._audit import COMMAND, DENIED, shown
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -143,10 +144,16 @@ class Api:
             raise ApiError(400, f"bad request: {error}") from None
         if route in self._public:
             return await self._public[route](request, arguments)
-        user = self._data.logins.user_of(request)
+        logins = self._data.logins
+        user = logins.user_of(request)
         if route in _CHANGES:
-            self._data.logins.audit(request, user, route, _CHANGES[route](arguments))
-        return await self._for_users[route](user, arguments)
+            logins.audit(request, COMMAND, user=user, command=route, arguments=tuple(map(shown, _CHANGES[route](arguments))))
+        try:
+            return await self._for_users[route](user, arguments)
+        except (CommandError, InspectionError) as error:
+            if str(error).startswith("NOPERM"):
+                logins.audit(request, DENIED, user=user, reason="command", object=route)
+            raise
 
     @property
     def _data(self) -> DataAccess:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.listeners import Listeners
+from hypercache.masking import masked
 from hypercache.resp.acl.account import NODE
 from hypercache.resp.commands.server.transactions import selected_store
 from hypercache.resp.metadata.traits import AUDITED, SKIP_AUDIT
@@ -31,7 +32,7 @@ _TEXT_MAX_COUNT: Final = 256
 """The characters of a name or a reason that are kept."""
 
 _ARGUMENTS_MAX_COUNT: Final = 32
-_REDACTED: Final = "(redacted)"
+REDACTED: Final = "(redacted)"
 _TOKEN: Final = re.compile(r"eyJ[\w-]{10}\S*")
 """A JSON Web Token, which a client may send in the wrong place."""
 
@@ -41,11 +42,12 @@ _PERMISSION: Final = re.compile(
 )
 """The rules of ACL SETUSER that are shown. Anything else may be a mistyped password."""
 
+_PASSWORD: Final = re.compile(rb"(?:^|[\s(])[<>#!]")
 _NONE: Final = slice(0)
 _FIRST: Final = slice(1)
 _SHOWN: Final = {
     "config|set": slice(0, None, 2),
-    **dict.fromkeys(("function|load", "function|restore", "hypercache.users"), _NONE),
+    **dict.fromkeys(("function|load", "function|restore"), _NONE),
     **dict.fromkeys(("client|pause", "migrate", "replicaof", "slaveof", "swapdb"), slice(3)),
     **dict.fromkeys(("acl|deluser", "client|kill", "hypercache.node", "hypercache.remote", "hypercache.store"), slice(None)),
 }
@@ -74,14 +76,20 @@ class AuditEvent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def is_audited(entry: Command) -> bool:
     """Return whether a command is administrative."""
-    return ("admin" in entry.categories or bool(entry.flushes) or AUDITED in entry.traits) and SKIP_AUDIT not in entry.traits
+    is_admin = "admin" in entry.categories and SKIP_AUDIT not in entry.traits
+    return is_admin or bool(entry.flushes) or AUDITED in entry.traits or _changes_definitions(entry)
+
+
+def _changes_definitions(entry: Command) -> bool:
+    """Return whether a command is like FT.CREATE. Its first argument is a name."""
+    return entry.cluster_wide and "write" in entry.flags
 
 
 def shown(text: bytes | str) -> str:
     """Return a user's text with a limited length, without tokens, and with escapes for what is not Unicode."""
     start = text[: 4 * _TEXT_MAX_COUNT]
     encoded = start if isinstance(start, bytes) else start.encode(errors="backslashreplace")
-    clean = _TOKEN.sub(_REDACTED, encoded.decode(errors="backslashreplace"))
+    clean = _TOKEN.sub(REDACTED, encoded.decode(errors="backslashreplace"))
     return clean if len(clean) <= _TEXT_MAX_COUNT else f"{clean[:_TEXT_MAX_COUNT]}…"
 
 
@@ -115,7 +123,13 @@ class Audit:
         def receive(request: list[bytes]) -> None:
             nonlocal last
             entry = self._server.table.resolve(request)
-            if entry is None or not is_audited(entry) or request is last or not entry.accepts(len(request)):
+            # An internal command may carry an administrative one.
+            if (
+                entry is None
+                or not (is_audited(entry) or entry.between_nodes)
+                or request is last
+                or not entry.accepts(len(request))
+            ):
                 return
             last, permissions, store = request, session.account.permissions, selected_store(session)
             is_permitted = permissions is None or permissions.denial(entry, request, store) is None
@@ -134,10 +148,19 @@ def _arguments(entry: Command, request: Sequence[bytes]) -> tuple[str, ...]:
     container, _, subcommand = entry.name.partition("|")
     given = request[2 if subcommand else 1 :][:_ARGUMENTS_MAX_COUNT]
     if entry.name == "acl|setuser":
-        name = _REDACTED if given[0].startswith((b">", b"<", b"#", b"!")) else shown(given[0])
-        return name, *(shown(rule) if _PERMISSION.fullmatch(rule) and b" >" not in rule else _REDACTED for rule in given[1:])
+        rules = (shown(rule) if _PERMISSION.fullmatch(rule) and not _PASSWORD.search(rule) else REDACTED for rule in given[1:])
+        return _name(given[0]), *rules
     if entry.name == "config|set" and len(request) % 2:
         # Names and values are not where they belong.
         return ()
-    default = _FIRST if entry.built_in or AUDITED in entry.traits else _NONE
-    return tuple(map(shown, given[_SHOWN.get(entry.name) or _SHOWN.get(container, default)]))
+    default = _FIRST if (entry.built_in or _changes_definitions(entry)) and not entry.between_nodes else _NONE
+    return tuple(map(_name, given[_SHOWN.get(entry.name) or _SHOWN.get(container, default)]))
+
+
+def _name(argument: bytes) -> str:
+    """Return an argument that should be a name. With wrong quotes it is several arguments, of which one may be a secret."""
+    return (
+        REDACTED
+        if _PASSWORD.search(argument) or len(argument.split(None, 1)) > 1
+        else shown(masked(argument.decode(errors="replace")))
+    )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.resp.acl._audit import LOGIN, LOGIN_FAILED, Audit
+from hypercache.resp.acl._audit import LOGIN, LOGIN_FAILED, REDACTED, Audit
 from hypercache.resp.acl.account import DEFAULT, GONE, Account
 from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.resp.acl.log import DenialLog
@@ -199,7 +199,11 @@ class Users:
     def refuse(self, session: Session, name: bytes, reason: str, subject: str = "") -> None:
         """Record a failed login. The session keeps its previous one."""
         self.denials.add(session, AUTH, session.current_request[0] if session.current_request else b"AUTH", name)
-        self.audit.record(session, LOGIN_FAILED, user=name, subject=subject, reason=reason)
+        if self.audit.on_event:
+            # The client may have swapped the name and the password.
+            digest = hashed(name)
+            is_password = self.get(name) is None and any(digest in each.user.passwords for each in self._accounts.values())
+            self.audit.record(session, LOGIN_FAILED, user=REDACTED if is_password else name, subject=subject, reason=reason)
 
     def login_by_certificate(self, session: Session, name: str = "") -> None:
         """Log the session in as the user named by its certificate, if that exists. ``name`` defaults to the previous one."""

@@ -22,7 +22,7 @@ def nested_session(outer: Session, store: StoreLike) -> Session:
     session = internal_session(outer.server, store, outer.last_ms)
     session.account, session.resp, session.writes = outer.account, outer.resp, outer.writes
     session.client_id, session.address, session.import_source = outer.client_id, outer.address, outer.import_source
-    session.nesting = outer.nesting + 1
+    session.nesting, session.subject = outer.nesting + 1, outer.subject
     return session
 
 

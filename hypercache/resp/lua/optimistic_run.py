@@ -348,7 +348,7 @@ class OptimisticRun:
         internal = Session(0, session.keyspace, session.server, session.last_ms)
         internal.store, internal.resp, internal.draft, internal.last_ms = self._store, session.resp, draft, session.last_ms
         internal.account, internal.authenticated, internal.address = session.account, True, session.address
-        internal.tracking = session.tracking
+        internal.tracking, internal.subject = session.tracking, session.subject
         on_result = partial(self._on_result, draft, session.server.scripting.seconds())
 
         def work() -> bytes:

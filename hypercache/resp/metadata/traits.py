@@ -60,7 +60,7 @@ SKIP_SLOWLOG: Final = Trait("skip_slowlog")
 """Never in the slow log, because its commands are logged individually or it contains a password."""
 
 AUDITED: Final = Trait("audited")
-"""Is in the audit log, with its first argument, although it is not in the category ``@admin`` and flushes no store."""
+"""Is in the audit log, although it is not in the category ``@admin`` and flushes no store."""
 
 SKIP_AUDIT: Final = Trait("skip_audit")
 """Is not in the audit log despite the category ``@admin``, because clients or replicas send it all the time."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from hypercache.access._audit_file import RotatedFile
-from hypercache.access._factories import check_authenticators
+from hypercache.access._factories import authenticator_warnings, check_authenticators
 from hypercache.cluster.nodes.bootstrap import check_bootstrap
 from hypercache.config import ClusterSettings, Reading, Settings, names_in
 from hypercache.config.choices import choose
@@ -73,7 +73,8 @@ def validation_errors(reading: Reading, role: str, reactor: IReactor) -> list[st
 def validation_warnings(reading: Reading, role: str) -> list[str]:
     """Return the warnings that a role with valid settings logs at start-up."""
     sections = (*PORTS[role], *([CLUSTER_CLIENTS, "remote"] if role == "node" else []))
-    return [reading.placed(each) for each in check_exposure(reading.settings, sections, uses_users_file=role == "node")]
+    warnings = check_exposure(reading.settings, sections, uses_users_file=role == "node")
+    return [reading.placed(each) for each in (*warnings, *(authenticator_warnings(reading.settings) if role != "storage" else ()))]
 
 
 def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) -> Iterator[Callable[[], object]]:

@@ -12,7 +12,7 @@ from zope.interface.verify import verifyObject
 
 from hypercache.access._audit_file import AuditFile, RotatedFile
 from hypercache.access._authenticators import Authenticators
-from hypercache.access._factories import factories_named
+from hypercache.access._factories import authenticator_warnings, factories_named
 from hypercache.errors import ConfigurationError
 from hypercache.interfaces import IClientAuthenticator
 from hypercache.net.log_limiter import LogLimiter
@@ -35,6 +35,8 @@ def client_access(env: Environment, clients: ClientFactory) -> Iterator[Service]
     """Set both up, and yield their services, which must stop after the clients. Raises ConfigurationError."""
     settings, users = env.settings, clients.server.users
     users.audit.node = env.name
+    for warning in authenticator_warnings(settings):
+        _log.warn("{warning}", warning=warning)
     if settings.audit.file:
         rotated = RotatedFile(settings.audit)
         rotated.check(settings.node.data_dir)

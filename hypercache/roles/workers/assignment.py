@@ -66,8 +66,12 @@ def worker_settings(assignment: Assignment) -> Settings:
     )
     # Only the supervisor has inherited the sockets of systemd.
     resp = replace(settings.resp, listen="0") if settings.resp.listen.strip().startswith("systemd:") else settings.resp
+    # A worker's own output goes to the supervisor's log.
+    descriptor = {"/dev/stdout": 1, "/dev/stderr": 2}.get(settings.audit.file)
+    audit = replace(settings.audit, file=f"/proc/{assignment.pid}/fd/{descriptor}") if descriptor else settings.audit
     return replace(
         settings,
+        audit=audit,
         node=node,
         resp=resp,
         cluster=replace(settings.cluster, listen=_cluster_listen(settings, number)),
