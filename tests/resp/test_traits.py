@@ -33,6 +33,8 @@ EXPECTED = {
     "JOINS_BATCH": "select script|load",
     "SELECTS_STORE": "select",
     "SKIP_SLOWLOG": "exec auth",
+    "AUDITED": "migrate swapdb script|flush function|load function|delete function|flush function|restore",
+    "SKIP_AUDIT": "replconf role hypercache.snapshot|read",
     "WAITS": "wait waitaof",
     "ASKS_REMOTE": " ".join(f"hypercache.remote|{name}" for name in ("add", "status", "count", "promote", "resume", "remove")),
     "SEES_QUEUES": "exists type hypercache.batch",
