@@ -576,10 +576,12 @@ class Store:
         """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""
         return key in self._tombstones.evicted
 
-    def buried(self) -> Iterator[tuple[bytes, int]]:
-        """Yield each tombstone as (key, stamp). If the store changes during iteration, some changes are missed."""
-        for slot in self._tombstones.slots():
-            yield from [(key, stamp) for key, stamp in self._tombstones.of_slot(slot).items() if stamp > self.floor]
+    def buried(self, *, with_flushed: bool = False) -> Iterator[tuple[bytes, int]]:
+        """Yield each tombstone as (key, stamp). If the store changes during iteration, some changes are missed.
+
+        With ``with_flushed``, those at or below the floor are included, so that each item takes constant time.
+        """
+        return (each for each in self._tombstones.items() if with_flushed or each[1] > self.floor)
 
     def contains(self, key: bytes) -> bool:
         """Return True if the key is live."""

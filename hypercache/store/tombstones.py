@@ -117,6 +117,13 @@ class Tombstones:
         """Return the slots that have tombstones."""
         return list(self.by_slot)
 
+    def items(self) -> Iterator[tuple[bytes, int]]:
+        """Yield each key and its stamp. Tombstones that are added during the iteration may be missed, and keys may repeat."""
+        for slot in self.slots():
+            for key in _keys_of(self.by_slot.get(slot, _EMPTY)):
+                if stamp := self.get(slot, key):
+                    yield key, stamp
+
     def bury(self, slot: int, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         """Add a tombstone for a deleted or evicted key, replacing any older one."""
         if key in self.unpublished and stamp > self.unpublished[key][0]:
@@ -230,8 +237,7 @@ class Tombstones:
             self.collect_slot(slot, stamp)
             yield
             return
-        # A dict must not change while it is iterated.
-        keys = reversed(stamps if COMPILED else list(stamps))
+        keys = _keys_of(stamps)
         while some := list(islice(keys, _STEP_COUNT)):
             for key in some:
                 if 0 < self.get(slot, key) <= stamp:
@@ -347,3 +353,8 @@ class Tombstones:
         if key in self.evicted:
             self.evicted.remove(key)
             self.used_bytes -= _EVICTED_BYTES
+
+
+def _keys_of(stamps: dict[bytes, int]) -> Iterator[bytes]:
+    """Return an iterator during which the stamps may change. Only a dict has to be copied for that."""
+    return reversed(stamps if COMPILED else list(stamps))

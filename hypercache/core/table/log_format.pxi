@@ -310,8 +310,8 @@ def frames_of_keys(store, bytes name not None, uint32_t count, Py_ssize_t maximu
     cdef Table table = <Table?>store.table
     cdef list bases = []
     cdef bytes key
-    cdef object change, last = None
-    cdef bint whole = False
+    cdef object change, last = None, follows = 0
+    cdef Record* record
     begin_frames(&frames, name, count, maximum)
     try:
         left = None
@@ -321,9 +321,11 @@ def frames_of_keys(store, bytes name not None, uint32_t count, Py_ssize_t maximu
                 break
             key, change = left
             if change is not last:
-                last = change
-                whole = not change.follows
-            if not (whole and add_key_frames(&frames, store, table, key, 0, logged, bases)):
+                last, follows = change, change.follows
+            # A deadline change counts as such only while it is the key's latest change.
+            record = table.find(key) if follows else NULL
+            is_retimed = record != NULL and boxed_stamp(record_stamp(table, record)) == change.stamp
+            if not add_key_frames(&frames, store, table, key, follows if is_retimed else 0, logged, bases):
                 break
             left = None
         record_bases(store, bases, logged)

@@ -137,7 +137,7 @@ def _chunks(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], 
         name = store.name.encode()
         if floor:
             batch.flush(name, floor)
-        for count, (key, deleted_at) in enumerate(store.buried(), 1):
+        for count, (key, deleted_at) in enumerate(store.buried(with_flushed=True), 1):
             if not count % _STEP_COUNT:
                 yield None
             if floor < deleted_at <= stamp:

@@ -64,13 +64,21 @@ def test_a_record_is_written_as_python_writes_it(key: bytes, value: bytes, deadl
     assert changed.take() == frozen.take() == wanted
 
 
+@pytest.mark.parametrize(("size", "stamp", "is_whole"), [(2000, 6, False), (2000, 5, True), (10, 6, True)])
+def test_a_queued_deadline_change_is_written_as_python_writes_it(size: int, stamp: int, is_whole: bool) -> None:
+    row = b"order", bytes(size), 9000, 6
+    batch, retimed = Batch(), Batch()
+    assert batch.put_changed(store_of(row), b"orders", iter({b"order": Change(4, stamp, 0)}.items())) is None
+    retimed.expire(b"orders", b"order", 9000, 6, 4)
+    assert batch.take() == (one_by_one([row]) if is_whole else retimed.take())
+
+
 def test_special_cases_are_left_to_python() -> None:
     store = store_of(
         (b"a", b"1", 0, 5), (b"b", b"2", 0, 6), (b"late", b"3", 1000, 7), (b"long", bytes(PERSIST_PART_BYTES + 1), 0, 8)
     )
     store.advance(2000)
-    retimed = Change(4, 6, 0)
-    for left in ((b"b", retimed), (b"late", COPIED), (b"long", COPIED), (b"gone", COPIED)):
+    for left in ((b"late", Change(4, 7, 0)), (b"late", COPIED), (b"long", COPIED), (b"gone", COPIED)):
         batch = Batch()
         changes = iter({b"a": COPIED, left[0]: left[1], b"c": COPIED}.items())
         assert batch.put_changed(store, b"orders", changes) == left

@@ -10,6 +10,7 @@ import pytest
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS
 from hypercache.persistence.stores.saver import SavePoint, save_points
+from hypercache.persistence.stores.snapshot import frozen_chunks
 from hypercache.slots import SLOTS, slot_of
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode, copied, log_files, snapshot_files
@@ -41,6 +42,16 @@ def test_snapshot_captures_the_state_at_its_start() -> None:
     assert again.held() == before
     assert tombstone
     assert node.kept.stats()["rdb_last_bgsave_status"] == "ok"
+
+
+def test_tombstones_below_the_floor_are_skipped_in_steps() -> None:
+    node = StoreNode(SimulatedDisk(), *SNAPSHOT)
+    node.keyspace.alone = False
+    for number in range(2560):
+        node.store.apply_delete(b"%d" % number, node.store.next_stamp())
+    node.store.flush()
+    assert not list(node.store.buried())
+    assert list(frozen_chunks([node.store], {})).count(None) >= 10
 
 
 @pytest.mark.parametrize("ends", [True, False])
