@@ -30,6 +30,7 @@ from hypercache.replication.sync._limits import (
     REPAIR_LOOK_SECONDS,
     REPAIR_RECORDS_COUNT,
     REPAIR_SINGLE_SLOTS_COUNT,
+    REPAIR_SLICE_SLOTS_COUNT,
     REPAIR_STRIKES_COUNT,
     REPAIR_SUSPECTS_MAX_COUNT,
     REPAIR_TICK_SECONDS,
@@ -198,13 +199,14 @@ class Repair:
         # A round that overruns its interval continues without skipping anything. An idle node does not pace the round, so that
         # it wakes the members only briefly.
         left = 0.0 if self._rest.is_on else max(0.0, self._total * (1 - (now - self._began) / self._interval))
-        # The responses to a slice are handled in about one iteration, so it has the joint digests of about one store.
+        # The responses to a slice are handled in about one iteration, which only an idle node can spend on a whole store.
+        joint_max = SLOTS if self._rest.is_on else REPAIR_SLICE_SLOTS_COUNT
         records = single_slots = joint_slots = 0
         while (
             self._queued > left
             and records < REPAIR_RECORDS_COUNT
             and single_slots < REPAIR_SINGLE_SLOTS_COUNT
-            and joint_slots < SLOTS
+            and joint_slots < joint_max
         ):
             name, slots, members, jointly = self._chunks.popleft()
             self._queued -= len(slots)

@@ -59,11 +59,13 @@ def repair_of_many_stores():
     return repair
 
 
-def test_overdue_round_sends_the_joint_digests_of_one_store_per_slice():
+@pytest.mark.parametrize(("is_idle", "slots"), [(True, SLOTS), (False, SLOTS // 4)])
+def test_slice_of_an_overdue_round_is_limited(is_idle, slots):
     repair = repair_of_many_stores()
+    repair._rest.is_on = is_idle
     repair._began, queued = repair._began - 1, repair._queued
     assert repair._do_some()
-    assert queued - repair._queued == SLOTS
+    assert queued - repair._queued == slots
 
 
 def test_mismatch_does_not_make_equal_slots_settle_one_by_one():
