@@ -141,7 +141,7 @@ class RingReplicator(Sink):
         tracer: Tracer | None = None,
         withholds: Callable[[int], bool] = lambda node_id: False,
         keeps_back: Callable[[int, Store, bytes, bool], bool] = lambda node_id, store, key, is_unit: False,
-        is_settled: Callable[[], bool] = lambda: True,
+        is_settled: Callable[[], bool] = lambda: False,
         unsettled_keys: Callable[[int], Mapping[str, Collection[bytes]]] = lambda node_id: {},
     ) -> None:
         self.ring = ring
