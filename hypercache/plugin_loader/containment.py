@@ -1,4 +1,4 @@
-"""Limits the harm of an exception in a plug-in's policy, frame layer, auth provider, loader, RDB converter or storage backend.
+"""Limits the harm of an exception in a policy, frame layer, auth provider, audit observer, loader, RDB converter or backend.
 
 `hypercache.plugin_loader.commands` does the same for commands, and `hypercache.values.registry` for data types.
 """
@@ -47,6 +47,7 @@ def contained(plugins: Plugins, clock: IReactorTime) -> Plugins:
         converters=tuple(wrap(_converter, each) for each in plugins.converters),
         loaders={name: wrap(_loader_factory, each) for name, each in plugins.loaders.items()},
         backends={name: wrap(_backend_factory, each) for name, each in plugins.backends.items()},
+        audit_observers={name: wrap(_audit_observer, each) for name, each in plugins.audit_observers.items()},
     )
 
 
@@ -151,6 +152,13 @@ def _provider_factory(factory: Any, guard: _Guard) -> _Overridden:
         return _Overridden(created, authenticate=partial(authenticate, created), key_id=guard.falling_back(created, "key_id", ""))
 
     return _Overridden(factory, provider=provider)
+
+
+def _audit_observer(observer: Any, guard: _Guard) -> _Overridden:
+    def on_event(event: object) -> None:
+        maybeDeferred(observer.on_event, event).addErrback(partial(guard.report, "on_event"))
+
+    return _Overridden(observer, on_event=on_event)
 
 
 def _loader_factory(factory: Any, guard: _Guard) -> _Overridden:

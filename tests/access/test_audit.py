@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.resp.acl._audit import is_audited
 from tests.access.scripted import Guarded
@@ -122,10 +121,3 @@ def test_name_stays_text_of_a_limited_length(cluster):
     for name in (b'Zo\xc3\xab\n{"event":"login"}\xff', b"x" * 10_000):
         cluster.ask(1, "AUTH", name, "wrong")
     assert [each.user for each in cluster.events] == ['Zoë\n{"event":"login"}\\xff', "x" * 256 + "…"]
-
-
-def test_failure_of_an_observer_does_not_reach_the_client(cluster):
-    cluster.world.plugins.audit_observers["own"].on_event = lambda event: 1 / 0
-    with capturedLogs() as logs:
-        cluster.logged_in("admin", "secret")
-    assert "on_event of the plug-in own failed" in map(formatEvent, logs)

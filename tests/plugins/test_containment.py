@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from msgspec.structs import replace
+from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
 from hypercache.errors import AuthenticationError
@@ -70,6 +71,12 @@ def test_layer_closes_its_link_and_passes_no_later_frames(method: str, log_lines
     assert passed == [(1, b"")]
     assert list(map(str, errors)) == [f"{method} of the plug-in faulty failed"]
     assert logged(log_lines, "close")
+
+
+@pytest.mark.parametrize("on_event", [bug, lambda _: maybeDeferred(bug)])
+def test_failure_of_an_audit_observer_is_only_logged(on_event: Callable[[Any], Any], log_lines: list[str]) -> None:
+    contained(Plugins(audit_observers={"own": plugin(on_event=on_event)}), Clock()).audit_observers["own"].on_event(None)
+    assert logged(log_lines, "on_event")
 
 
 def test_layer_factory_and_auth_provider_refuse_the_link() -> None:

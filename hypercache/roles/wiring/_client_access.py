@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import maybeDeferred
 from twisted.logger import Logger
 from zope.interface.exceptions import Invalid
 from zope.interface.verify import verifyObject
@@ -15,7 +14,6 @@ from hypercache.access._authenticators import Authenticators
 from hypercache.access._factories import authenticator_warnings, factories_named
 from hypercache.errors import ConfigurationError
 from hypercache.interfaces import IClientAuthenticator
-from hypercache.net.log_limiter import LogLimiter
 from hypercache.plugin_loader.validation import violation
 from hypercache.roles.ordered_services import Step
 
@@ -24,7 +22,6 @@ if TYPE_CHECKING:
 
     from twisted.application.service import Service
 
-    from hypercache.access import AuditEvent
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles.environment import Environment
 
@@ -43,9 +40,8 @@ def client_access(env: Environment, clients: ClientFactory) -> Iterator[Service]
         file = AuditFile(rotated, users.audit, env.reactor)
         users.audit.on_event.subscribe(file.add)
         yield Step("audit log", stop=file.stop)
-    for name, observer in env.plugins.audit_observers.items():
-        failures = LogLimiter(_log, env.reactor, f"failures of the plug-in {name}")
-        users.audit.on_event.subscribe(partial(_notify, env, observer, failures))
+    for observer in env.plugins.audit_observers.values():
+        users.audit.on_event.subscribe(partial(env.stopwatch.call, observer.name, observer.on_event))
     if created := {each.name: _create(env, each) for each in factories_named(settings, env.plugins.authenticators)}:
         authenticators = Authenticators(created, clients, clock=env.reactor, wall=env.wall, timer=env.timer)
         users.authenticate_externally = authenticators.begin
@@ -63,9 +59,3 @@ def _create(env: Environment, factory: Any) -> Any:
     except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
         raise ConfigurationError(f"resp.authenticators: {factory.name} has failed: {type(error).__name__}: {error}") from None
     return env.stopwatch.watched(IClientAuthenticator, created, factory.name)
-
-
-def _notify(env: Environment, observer: Any, failures: LogLimiter, event: AuditEvent) -> None:
-    maybeDeferred(env.stopwatch.call, observer.name, observer.on_event, event).addErrback(
-        lambda failure: failures.error("on_event of the plug-in {name} failed", name=observer.name, log_failure=failure)
-    )
