@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 from math import isnan
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _log = Logger()
+_NEXT_ITERATION_SECONDS: Final = 1e-6
+"""Without a delay, several steps would run before the sockets are read again."""
 
 
 class _Attempt(msgspec.Struct, eq=False):
@@ -44,16 +46,17 @@ class _Attempt(msgspec.Struct, eq=False):
     done: Callable[[bool], None]
     position: int = 0  # of the current authenticator
     reason: str = "no password matches, and no authenticator accepts the credentials"
-    timer: Any = None  # its timeout at the current authenticator
+    deadline: float = 0.0  # for the current authenticator, in reactor seconds
 
 
 class _Lane(msgspec.Struct):
-    """An authenticator and its attempts."""
+    """An authenticator and its attempts. Their deadlines ascend through `running` and then `waiting`."""
 
     name: str
     authenticator: Any
-    waiting: dict[_Attempt, None] = {}  # oldest first
+    waiting: dict[_Attempt, None] = {}
     running: dict[_Attempt, Deferred[Any]] = {}
+    timer: Any = None  # due at the earliest deadline, or before
 
 
 class Authenticators:
@@ -93,8 +96,9 @@ class Authenticators:
         """Cancel all attempts and close the authenticators. The clients must have been disconnected."""
         lanes, self._lanes = self._lanes, []
         for lane in lanes:
+            if lane.timer is not None:
+                lane.timer.cancel()
             for attempt in [*lane.waiting, *lane.running]:
-                attempt.timer.cancel()
                 self._withdraw(lane, attempt)
             maybeDeferred(lane.authenticator.close).addErrback(partial(self._report, lane))
         self._due.clear()
@@ -108,7 +112,9 @@ class Authenticators:
             return
         lane = self._lanes[attempt.position]
         lane.waiting[attempt] = None
-        attempt.timer = self._clock.callLater(ATTEMPT_SECONDS, self._time_out, lane, attempt)
+        attempt.deadline = self._clock.seconds() + ATTEMPT_SECONDS
+        if lane.timer is None:
+            lane.timer = self._clock.callLater(ATTEMPT_SECONDS, self._time_out, lane)
         self._schedule()
 
     def _withdraw(self, lane: _Lane, attempt: _Attempt) -> None:
@@ -116,10 +122,15 @@ class Authenticators:
         if (call := lane.running.pop(attempt, None)) is not None:
             maybeDeferred(call.cancel).addErrback(partial(self._report, lane))
 
-    def _time_out(self, lane: _Lane, attempt: _Attempt) -> None:
-        self._withdraw(lane, attempt)
-        attempt.reason = f"{lane.name}: no answer within {ATTEMPT_SECONDS:g} s"
-        self._schedule(partial(self._conclude, lane, attempt, None))
+    def _time_out(self, lane: _Lane) -> None:
+        lane.timer, now = None, self._clock.seconds()
+        while (attempt := next(iter(lane.running or lane.waiting), None)) is not None:
+            if attempt.deadline > now:
+                lane.timer = self._clock.callLater(attempt.deadline - now, self._time_out, lane)
+                return
+            self._withdraw(lane, attempt)
+            attempt.reason = f"{lane.name}: no answer within {ATTEMPT_SECONDS:g} s"
+            self._schedule(partial(self._conclude, lane, attempt, None))
 
     # Steps
 
@@ -142,7 +153,7 @@ class Authenticators:
         finally:
             self._next_step = None
             if self._due or self._ready_lanes():
-                self._schedule()
+                self._next_step = self._clock.callLater(_NEXT_ITERATION_SECONDS, self._step)
 
     def _ready_lanes(self) -> list[_Lane]:
         return [lane for lane in self._lanes if lane.waiting and len(lane.running) < ATTEMPTS_MAX_COUNT]
@@ -152,7 +163,6 @@ class Authenticators:
         session = attempt.session
         client = self._clients.clients.get(session.client_id)
         if session.closing:
-            attempt.timer.cancel()
             return
         certificate = None if client is None else peer_certificate(client.transport)
         credentials = Credentials(attempt.name.decode(errors="replace"), attempt.password, session.address, certificate)
@@ -162,7 +172,6 @@ class Authenticators:
 
     def _on_result(self, result: object, lane: _Lane, attempt: _Attempt) -> None:
         if lane.running.pop(attempt, None) is not None:
-            attempt.timer.cancel()
             self._schedule(partial(self._conclude, lane, attempt, result))
 
     # Results

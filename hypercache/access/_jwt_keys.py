@@ -104,6 +104,7 @@ class KeySource:
         self._place = settings.keys.strip()
         self.is_url = "://" in self._place
         self.name = masked(self._place)
+        self._last: tuple[str, list[PyJWK]] = "", []  # the latest good result of `read`
         if not self.is_url:
             # twistd may change the directory.
             self._place = str(Path(at_home(self._place)).absolute())
@@ -123,11 +124,13 @@ class KeySource:
         """Return the text and its keys. This blocks. Raises ConfigurationError."""
         try:
             text = decoded(self._fetch(), "jwt.keys") if self.is_url else read_text(self._place, "jwt.keys")
-            return text, parse_keys(text)
+            if text != self._last[0] or not text:
+                self._last = text, parse_keys(text)
         except (OSError, HTTPException, ValueError, RecursionError) as error:
             if isinstance(error, HTTPError):
                 error.close()
             raise ConfigurationError(f"jwt.keys = {self.name!r}: {error}") from None
+        return self._last
 
     def _context(self) -> ssl.SSLContext:
         ca = self._settings.keys_ca
