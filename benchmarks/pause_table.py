@@ -229,22 +229,20 @@ def _shake(session: ssl.SSLObject) -> bool:
     return False
 
 
-def _log_in(system: Ours, _: Data) -> None:
+def _log_in(system: Ours, _: Data, *, renews: bool = False) -> None:
     """Send an AUTH with a token on many connections at once, and wait until the token's expiry has closed them."""
     system.ask("ACL SETUSER service on")
     with ExitStack() as stack:
         address = "127.0.0.1", system.servers[0].port
-        sockets = []
-        for _number in range(_LOGINS_COUNT):
-            sockets.append(stack.enter_context(socket.create_connection(address, 60)))
-            sockets[-1].sendall(b"PING\r\n")
-            sockets[-1].recv(_READ_BYTES)
-        request = bulks([b"AUTH", system.token("service", _LOGIN_SECONDS).encode()])
-        for connection in sockets:
-            connection.sendall(request)
-        for expected in (b"+OK\r\n", b""):
-            if any(connection.recv(_READ_BYTES) != expected for connection in sockets):
-                raise SystemExit("a login has failed, or has not expired")
+        sockets = [stack.enter_context(socket.create_connection(address, 60)) for _number in range(_LOGINS_COUNT)]
+        for _round in range(1 + renews):
+            request = bulks([b"AUTH", system.token("service", _LOGIN_SECONDS).encode()])
+            for connection in sockets:
+                connection.sendall(request)
+            if any(connection.recv(_READ_BYTES) != b"+OK\r\n" for connection in sockets):
+                raise SystemExit("a login has failed")
+        if any(connection.recv(_READ_BYTES) for connection in sockets):
+            raise SystemExit("a login has not expired")
 
 
 def _is_large(data: Data) -> bool:
@@ -287,4 +285,5 @@ WORKS: Final = {
     ),
     "handshakes": Work(_storm, applies=None, tls=True),
     "logins": Work(_log_in, applies=None, has_peer=False, tokens=True),
+    "renewals": Work(partial(_log_in, renews=True), applies=None, has_peer=False, tokens=True),
 }

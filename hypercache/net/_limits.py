@@ -48,8 +48,8 @@ TRACE_FLUSH_SECONDS: Final = 5.0
 LOOP_PAUSE_SECONDS: Final = 0.01
 # A member reports its longest pause of this time.
 LOOP_PAUSE_KEPT_SECONDS: Final = 600.0
-# An iteration continues no further TLS handshake after this time. The others wait for the next one.
-LOOP_HANDSHAKES_SECONDS: Final = 0.005
+# An iteration serves no further opening or closing connection after this time. The others wait for the next one.
+LOOP_CONNECTIONS_SECONDS: Final = 0.002
 
 # Start and shutdown
 

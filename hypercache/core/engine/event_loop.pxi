@@ -23,7 +23,7 @@ cdef extern from "sys/epoll.h" nogil:
     int epoll_wait(int epoll, epoll_event* found, int most, int timeout)
     int epoll_ctl(int epoll, int operation, int fd, epoll_event* event)
     int EPOLLIN, EPOLL_CTL_ADD
-    uint32_t EPOLLET
+    uint32_t EPOLLET, EPOLLRDHUP
 
 cdef extern from "time.h" nogil:
     struct timespec:
@@ -442,18 +442,19 @@ cdef class EventLoop:
         """Read each ready socket once. Return the events that Python must handle, or None."""
         cdef list others = None
         cdef int i, fd, busy = 0
+        cdef bint is_only_readable
         self.serving = self.accepts_calls = True
         for i in range(count):
-            fd = events[i].data.fd
+            fd, is_only_readable = events[i].data.fd, (events[i].events & ~EPOLLRDHUP) == <uint32_t>EPOLLIN
             conn = self.clients[fd] if fd < len(self.clients) else None
-            if conn is not None and events[i].events == <uint32_t>EPOLLIN:
+            if conn is not None and is_only_readable:
                 if (<ClientConnection>conn).busy:
                     events[busy] = events[i]
                     busy += 1
                     continue
                 if self.read(fd, <ClientConnection>conn):
                     continue
-            elif fd < len(self.peers) and events[i].events == <uint32_t>EPOLLIN:
+            elif fd < len(self.peers) and is_only_readable:
                 conn = self.peers[fd]
                 if conn is not None and self.serve_peer(fd, <PeerConnection>conn):
                     continue

@@ -25,11 +25,11 @@ class DirectSend(tcp.Connection):
     Attributes:
         is_drained: whether Twisted has nothing queued, so that data may be written to the socket directly. It follows the public
             `startWriting` and `stopWriting`, because Twisted's buffers are private.
-        is_in_handshake: whether it was accepted and has yet to finish its TLS handshake, so that its reads are expensive.
+        is_opening: whether it was accepted, and its first read or its TLS handshake is still to come. Those are expensive.
     """
 
     is_drained = True
-    is_in_handshake = False
+    is_opening = False
     _always_queues = False
 
     def startWriting(self) -> None:
@@ -81,6 +81,7 @@ class DirectSend(tcp.Connection):
             return CONNECTION_LOST
         if not data:
             return CONNECTION_DONE
+        self.is_opening = False
         self.protocol.dataReceived(data)
         return None
 

@@ -32,7 +32,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 from hypercache.core import COMPILED
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
-from hypercache.net.reactor._handshake_pace import paced
+from hypercache.net.reactor._connection_pace import paced
 from hypercache.net.reactor._loop_monitor import LoopMonitor
 from hypercache.net.reactor._socket_wait import seconds_since_data
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
@@ -79,6 +79,8 @@ _log = Logger()
 
 class DirectServer(DirectSend, tcp.Server):
     """The server side of a `DirectSend` TCP connection."""
+
+    is_opening = True
 
 
 class DirectUnixServer(DirectSend, unix.Server):
@@ -522,13 +524,13 @@ class EpollReactor:
         fd = selectable.fileno()
         mask = self._masks.get(fd)
         if mask is None:
-            self._epoll.register(fd, bit)
+            self._epoll.register(fd, _events_of(bit))
             self._masks[fd] = bit
             self._sockets[fd] = selectable
             self._fds[selectable] = fd
         elif not mask & bit:
             self._masks[fd] = mask | bit
-            self._epoll.modify(fd, mask | bit)
+            self._epoll.modify(fd, _events_of(mask | bit))
 
     def _unwatch(self, selectable: Any, bit: int) -> None:
         # Look up by object, because a closed socket no longer has a descriptor.
@@ -543,12 +545,17 @@ class EpollReactor:
             return
         if mask:
             self._masks[fd] = mask
-            self._epoll.modify(fd, mask)
+            self._epoll.modify(fd, _events_of(mask))
             return
         del self._masks[fd], self._sockets[fd], self._fds[selectable]
         self._closed.add(fd)
         if selectable.fileno() == fd:
             self._epoll.unregister(fd)
+
+
+def _events_of(mask: int) -> int:
+    """Return the events to register. Those of a reader also show whether the peer has closed, for `paced`."""
+    return mask | select.EPOLLRDHUP if mask & select.EPOLLIN else mask
 
 
 def _with_direct_transports(port: Any) -> Any:

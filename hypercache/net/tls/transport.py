@@ -74,8 +74,6 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
         """Start the handshake and its timeout."""
         wrapper: Any = type(self)
         _keep_declarations(wrapper, providedBy(transport))
-        if isinstance(transport, DirectSend):
-            transport.is_in_handshake = not self.factory.dialled
         super().makeConnection(transport)
         if not self._self_managed:
             self.factory.handshakes.begin(self)
@@ -95,14 +93,14 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
         if self._has_finished_handshake():
             self._is_established = True
             self._on_established()
+        elif isinstance(self.transport, DirectSend):
+            self.transport.is_opening = not self.factory.dialled
 
     def _has_finished_handshake(self) -> bool:
         connection = self.getHandle()
         return bool(connection.get_finished() and connection.get_peer_finished())
 
     def _on_established(self) -> None:
-        if isinstance(self.transport, DirectSend):
-            self.transport.is_in_handshake = False
         self.factory.handshakes.end(self)
 
     def refuse(self, text: str) -> None:
@@ -391,7 +389,7 @@ class TLSFactory(TLSMemoryBIOFactory):
 
     protocol: type[BasicTLSTransport] = TLSTransport
     noisy = False
-    accepted_max_count = 6  # per iteration. That is about as many handshakes as an iteration has time for
+    accepted_max_count = 6  # per iteration. Their handshakes take a few iterations
 
     def __init__(
         self,

@@ -1,0 +1,38 @@
+"""Limits the time that one iteration of the event loop spends on connections that open or close, which is expensive."""
+
+from __future__ import annotations
+
+import select
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.internet import tcp
+
+from hypercache.net._limits import LOOP_CONNECTIONS_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+_CLOSED: Final = getattr(select, "EPOLLRDHUP", 0)  # some platforms have no epoll
+
+
+def paced(events: Iterable[tuple[int, int]], sockets: Mapping[int, Any], now: Callable[[], float]) -> Iterator[tuple[int, int]]:
+    """Yield the epoll events to handle in this iteration. epoll reports the others again, in the same order.
+
+    Ports come last, so further connections wait in the kernel while there is not enough time for the others.
+    """
+    expensive, ports = [], []
+    for event in events:
+        selectable = sockets.get(event[0])
+        if event[1] & _CLOSED or getattr(selectable, "is_opening", False):
+            expensive.append(event)
+        elif isinstance(selectable, tcp.Port):
+            ports.append(event)
+        else:
+            yield event
+    if expensive:
+        end = now() + LOOP_CONNECTIONS_SECONDS
+        for event in expensive:
+            yield event
+            if now() >= end:
+                return
+    yield from ports

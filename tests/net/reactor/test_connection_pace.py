@@ -1,0 +1,85 @@
+"""A storm of connections that open or close is spread over the iterations of the event loop."""
+
+import socket
+import ssl
+from contextlib import ExitStack, suppress
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet import reactor
+from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.ssl import CertificateOptions
+from twisted.python.failure import Failure
+
+from hypercache.net.reactor import _connection_pace
+from hypercache.net.reactor.epoll import EpollReactor
+from hypercache.net.tls.transport import Handshakes, TLSFactory
+from tests.conftest import wait_until
+
+
+@pytest.fixture
+def loop():
+    """Return a loop whose iterations the test runs."""
+    found = EpollReactor(reactor)
+    reactor.removeReader(found)
+    yield found
+    found.connectionLost(Failure(ConnectionError()))
+
+
+def client_hello():
+    outgoing = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="cache").do_handshake()
+    return outgoing.read()
+
+
+class Recorder(Protocol):
+    def connectionMade(self):
+        self.factory.accepted += 1
+
+    def dataReceived(self, data):
+        self.factory.reads.append(data)
+
+    def connectionLost(self, reason):
+        self.factory.accepted -= 1
+
+
+def test_first_reads_and_closings_beyond_the_time_limit_wait_and_so_do_new_connections(loop, monkeypatch):
+    monkeypatch.setattr(_connection_pace, "LOOP_CONNECTIONS_SECONDS", 0)
+    factory = Factory.forProtocol(Recorder)
+    factory.accepted, factory.reads = 0, []
+    address = "127.0.0.1", loop.listenTCP(0, factory, interface="127.0.0.1").getHost().port
+    with ExitStack() as stack:
+        known, *clients = [stack.enter_context(socket.create_connection(address)) for _ in range(6)]
+        known.sendall(b"first")
+        wait_until(lambda: loop.doRead() or (factory.accepted, factory.reads) == (6, [b"first"]))
+        factory.reads.clear()
+        stack.enter_context(socket.create_connection(address))
+        for client in clients:
+            client.sendall(b"first")
+        known.sendall(b"second")
+        wait_until(lambda: len(loop._epoll.poll(0)) == 7)
+        for done in range(1, 6):
+            loop.doRead()
+            assert (factory.reads, factory.accepted) == ([b"second", *[b"first"] * done], 6)
+        loop.doRead()
+        assert factory.accepted == 7
+    wait_until(lambda: len(loop._epoll.poll(0)) == 7)
+    for left in reversed(range(7)):
+        loop.doRead()
+        assert factory.accepted == left
+
+
+def test_connection_is_opening_until_its_tls_handshake_has_ended(loop):
+    handshakes = Handshakes(reactor, 100, 60)
+    factory = TLSFactory(
+        CertificateOptions(), Factory.forProtocol(Protocol), dialled=False, clock=reactor, handshakes=handshakes, report=Mock()
+    )
+    address = "127.0.0.1", loop.listenTCP(0, factory, interface="127.0.0.1").getHost().port
+    with socket.create_connection(address) as client:
+        wait_until(lambda: loop.doRead() or len(handshakes) == 1)
+        (transport,) = [each for each in loop.getReaders() if getattr(each, "is_opening", False)]
+        client.sendall(client_hello()[:50])
+        wait_until(lambda: loop._epoll.poll(0))
+        loop.doRead()
+        assert (loop._epoll.poll(0), transport.is_opening) == ([], True)
