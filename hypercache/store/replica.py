@@ -96,7 +96,7 @@ class Record(msgspec.Struct, frozen=True, eq=False):
     @property
     def size(self) -> int:
         """Approximate size of the value in bytes, in constant time."""
-        return len(self.held) if type(self.held) is bytes else measured(self.held)
+        return len(self.held) if type(self.held) in (bytes, Encoded) else measured(self.held)
 
     def __eq__(self, other: object) -> bool:
         """Compare value, deadline and stamp."""

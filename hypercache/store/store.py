@@ -544,14 +544,15 @@ class Store:
         """Like `peek`, but a plug-in's value is returned as an `Opaque`, which can be copied and serialized without the plug-in."""
         return None if self._expires_now(key) else self.table.get(key)
 
-    def record(self, key: bytes) -> Record | None:
+    def record(self, key: bytes, *, packed: bool = False) -> Record | None:
         """Return the live record of a key, or None.
 
         If keys expire only by a write (see `expires_alone` and `importing`), an expired record is returned until that write.
+        With ``packed``, `Record.held` may be serialized already, which saves time if only `Record.value` is needed.
         """
         if self._expires_alone and self._expires_now(key) and not self.importing:
             return None
-        found = self.table.record(key)
+        found = self.table.packed_record(key) if packed else self.table.record(key)
         if found is None:
             return None
         value, deadline, stamp = found

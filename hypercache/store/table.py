@@ -226,6 +226,10 @@ class Table:
         record = self._slots[slot_of(key)].get(key)
         return record if record is None or self._tagged is None else (with_tags(record[0], self.tags(key)), *record[1:])
 
+    def packed_record(self, key: bytes) -> tuple[Any, int, int] | None:
+        """Like `record`. Only the compiled table keeps values packed, and returns those as `Encoded`."""
+        return self.record(key)
+
     def tags(self, key: bytes) -> bytes:
         """Return a record's tag list (`hypercache.values.tags`); empty if the key is missing."""
         return b"" if self._tagged is None else self._tagged.tags_of(key)

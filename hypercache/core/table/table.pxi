@@ -231,6 +231,14 @@ cdef class Table:
             return None
         return tagged_value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.own))
 
+    def packed_record(self, bytes key not None):
+        """Like `record`, but a value that the table keeps packed is not decoded: it is returned as `Encoded`."""
+        cdef Record* record = self.find(key)
+        if record == NULL or record.value_size == OBJECT or not record.value_size & PACKED or tags_of(record).size:
+            return self.record(key)
+        value = Encoded(PyBytes_FromStringAndSize(value_ptr(record), value_size(record)))
+        return value, deadline_of(record), stamp_from(record.clock, origin_of(record, self.own))
+
     def tags(self, bytes key not None):
         """Return a record's tag list; empty if the key is absent."""
         cdef Record* record = self.find(key)

@@ -36,7 +36,7 @@ class RingMember:
             return False
         # A key that is missing because this node dropped its slot must not be replicated as a deletion, even if the slot is back.
         is_complete = view.holds(slot, count) and not self._replicator.has_dropped_queued_keys(self._node_id)
-        return is_complete or source.record(key) is not None or bool(source.tombstone(key))
+        return is_complete or source.record(key, packed=True) is not None or bool(source.tombstone(key))
 
     def needed_slots(self, store: str) -> int:
         replicator = self._replicator

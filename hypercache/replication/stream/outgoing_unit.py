@@ -107,5 +107,5 @@ class OutgoingUnit(msgspec.Struct):
 
 def _is_small(store: Store, key: bytes) -> bool:
     """Return True if a record is so small that a new deadline is sent with its value, which needs no base."""
-    record = store.record(key)
+    record = store.record(key, packed=True)
     return record is None or record.size < UNIT_DEADLINE_ONLY_MIN_BYTES

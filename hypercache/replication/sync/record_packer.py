@@ -8,6 +8,7 @@ from hypercache.changes.record_codec import EVICTED, RECORD, RECORD_BYTES, TOMBS
 
 if TYPE_CHECKING:
     from collections import deque
+    from collections.abc import Callable
 
     from hypercache.changes.message_builder import RecordLike
     from hypercache.wire.messages import QuorumRecord
@@ -35,7 +36,9 @@ class PackedStore(Protocol):
         ...
 
 
-def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -> tuple[list[QuorumRecord], list[bytes], int]:
+def pack(
+    store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int, read: Callable[[bytes], RecordLike | None] | None = None
+) -> tuple[list[QuorumRecord], list[bytes], int]:
     """Pop keys from the left until a message is full, and encode their records or tombstones.
 
     Args:
@@ -43,6 +46,7 @@ def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -
         keys: the keys. Processed keys are removed.
         max_bytes: maximum number of keys to process.
         longest: maximum total size of the records, in bytes.
+        read: replaces ``store.record``.
 
     Returns:
         The records, the keys that need a message of their own, and the records' total size in bytes.
@@ -52,10 +56,10 @@ def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -
         return [], [keys.popleft() for _ in range(min(max_bytes, len(keys)))], 0
     records: list[QuorumRecord] = []
     large: list[bytes] = []
-    size = 0
+    size, read = 0, read or store.record
     for _ in range(min(max_bytes, len(keys))):
         key = keys[0]
-        record = store.record(key)
+        record = read(key)
         if record is not None and record.size > longest and store.freeze_record(key) is not None:
             large.append(keys.popleft())
             continue

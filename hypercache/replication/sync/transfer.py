@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -112,7 +113,7 @@ class RecordTransfer:
             self._finish(complete=False)
             return 0
         max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
-        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes)
+        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes, partial(store.record, packed=True))
         if large:
             self._backfill(large)
         if records and not self._over:
