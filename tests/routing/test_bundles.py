@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import select
 import socket
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from unittest.mock import Mock
@@ -171,6 +172,21 @@ def test_commands_after_a_local_write_with_a_default_ttl_are_bundled(served: Ser
     served.turn()
     assert [caller.received() for caller in callers] == [OK + OK + integer(60)] * 2
     assert len(served.frames()) == 1
+
+
+@pytest.mark.parametrize(
+    ("command", "is_reported"), [("GET KEY", True), ("DBSIZE", True), ("BLPOP KEY 0.001", False), ("PING", False)]
+)
+def test_wait_for_another_node_is_a_latency_event(served: ServedNode, command: str, is_reported: bool) -> None:
+    monitor, caller = served.node.server.monitor, served.call()
+    monitor.timer, monitor.latency_threshold = time.monotonic_ns, 2
+    caller.send(request(*[served.net.key_of(2) if word == "KEY" else word for word in command.split()]))
+    served.event_loop.serve()
+    # The compiled core reads the real clock.
+    time.sleep(0.002)
+    served.turn(0.2)
+    assert caller.received()
+    assert ("cluster-wait" in monitor.latencies.events) == is_reported
 
 
 def test_batch_that_ends_before_its_first_remote_command_completes(served: ServedNode) -> None:

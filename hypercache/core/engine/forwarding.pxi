@@ -841,6 +841,8 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     if pending.reads is not None:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
+    if took >= core.slow_ns and not (pending.blocks or pending.replicas):
+        core.server.monitor.note_cluster_wait(wall_ms(), took)
     core.serves_peer = engine.forwarded
     for pos in range(pending.count):
         if pending.reply_slots[pos].op >= 0:

@@ -466,6 +466,7 @@ class Engine(Executor):
         router = session.server.router
         done = partial(self._on_replies, run)
         if router is not None:
+            run.is_routed = True
             replies = router.run(session, entries, requests, self.call_here, done)
         else:
             replies = run_here(session.store, entries, requests, self.call_here, done)
@@ -501,7 +502,9 @@ class Engine(Executor):
             return False
         self._awaited = None
         session, server = self._session, self._session.server
-        outcome, count = run.outcome, len(run.entries)
+        outcome, count, took_ns = run.outcome, len(run.entries), server.monitor.timer() - run.since_ns
+        if took_ns >= server.monitor.slow_ns and (run.is_routed or run.log is not None) and run.entries[-1].blocks is None:
+            server.monitor.note_cluster_wait(run.since_ms + took_ns // 1_000_000, took_ns)
         if outcome is None:
             if session.tracking is not None:
                 session.tracking.waits = False
@@ -509,11 +512,11 @@ class Engine(Executor):
             if run.log is not None and session.store.log is run.log:
                 self._cleared = count
                 self._since_ms = run.since_ms
-                session.waited_ns = server.monitor.timer() - run.since_ns
+                session.waited_ns = took_ns
             return True
         if session.tracking is not None:
             session.tracking.settled()
-        _record(run.entries, server.monitor.timer() - run.since_ns)
+        _record(run.entries, took_ns)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
         if run.log is not None and not isinstance(outcome, bytes):

@@ -183,6 +183,10 @@ class CommandMonitor:
             self.latencies.note(event, session.last_ms // 1000, microseconds // 1000)
         self.slow.add(session, request, microseconds)
 
+    def note_cluster_wait(self, now_ms: int, took_ns: int) -> None:
+        """Record that commands have waited for another node, a Raft log or a change of their primary."""
+        self.latencies.sample("cluster-wait", now_ms, took_ns / 1e9)
+
     def note_sizes(self, session: Session, request: list[bytes], reply_bytes: int, took_ns: int = 0) -> None:
         """Record a command that this node has run in the logs of large requests and replies, and for HOTKEYS."""
         request = unwrap_request(request)
