@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_batches import encode_keys_batch
-from hypercache.limits import KIB
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, KIB
 from hypercache.remote.messages import LargeRecord, stamp_bytes
 from hypercache.store._frozen_record import FrozenRecord, value_or_frozen
 
@@ -63,7 +63,8 @@ class RecordEncoder:
     def _large(self, store: Store, key: bytes, record: Record, base: int) -> LargeRecord:
         log, stamp = store.operation_log, record.stamp
         commands = log.commands_since(key, base, stamp) if base and base != stamp else None
-        if type(record.held) is not bytes or record.size >= _STRING_VERSION_MIN_BYTES or log.leads_to(key, stamp):
+        min_bytes = _STRING_VERSION_MIN_BYTES if type(record.held) is bytes else DELTA_VALUE_MIN_BYTES
+        if record.size >= min_bytes or log.leads_to(key, stamp):
             self._versions[key] = stamp
             log.begin_at(key, stamp)
         if commands is not None and 2 * len(commands) < record.size:
