@@ -5,8 +5,6 @@ from __future__ import annotations
 import select
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet import tcp
-
 from hypercache.net._limits import LOOP_CONNECTIONS_SECONDS
 
 if TYPE_CHECKING:
@@ -25,14 +23,15 @@ def paced(events: Iterable[tuple[int, int]], sockets: Mapping[int, Any], now: Ca
         selectable = sockets.get(event[0])
         if event[1] & _CLOSED or getattr(selectable, "is_opening", False):
             expensive.append(event)
-        elif isinstance(selectable, tcp.Port):
+        elif hasattr(selectable, "factory"):
+            # A listening port, or the socket on which a worker receives connections.
             ports.append(event)
         else:
             yield event
     if expensive:
         end = now() + LOOP_CONNECTIONS_SECONDS
-        for event in expensive:
-            yield event
-            if now() >= end:
+        for index, event in enumerate(expensive):
+            if index and now() >= end:
                 return
+            yield event
     yield from ports

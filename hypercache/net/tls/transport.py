@@ -389,7 +389,7 @@ class TLSFactory(TLSMemoryBIOFactory):
 
     protocol: type[BasicTLSTransport] = TLSTransport
     noisy = False
-    accepted_max_count = 6  # per iteration. Their handshakes take a few iterations
+    accepted_max_count = 6  # per iteration. More would only wait for their handshakes, with their timeouts running
 
     def __init__(
         self,

@@ -23,7 +23,7 @@ class PendingBatch(msgspec.Struct):
     answered: bool = False
     # One reply per command, or all replies joined if none is an error, or one error text for all. None if reads may now run.
     outcome: Sequence[bytes] | bytes | str | None = None
-    is_routed: bool = False  # whether the router runs them
+    is_routed: bool = False  # whether the router has deferred their replies
 
 
 def together(requests: Sequence[list[bytes]], read: int) -> int:

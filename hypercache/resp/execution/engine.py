@@ -466,8 +466,8 @@ class Engine(Executor):
         router = session.server.router
         done = partial(self._on_replies, run)
         if router is not None:
-            run.is_routed = True
             replies = router.run(session, entries, requests, self.call_here, done)
+            run.is_routed = replies is None
         else:
             replies = run_here(session.store, entries, requests, self.call_here, done)
         session.trace = None

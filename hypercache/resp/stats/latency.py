@@ -23,7 +23,7 @@ _MAY_BE_COMMAND: Final = frozenset(("command", "script", "event-loop"))
 
 
 class Latencies:
-    """Latency spikes by event: ``fast-command`` (commands flagged as fast), ``command`` (all others), and the names of pauses."""
+    """Latency spikes by event: ``fast-command``, ``command`` (all other commands), ``cluster-wait``, and the names of pauses."""
 
     def __init__(self) -> None:
         self.threshold_ms = 0  # minimum duration to record; 0 disables the monitor

@@ -184,7 +184,7 @@ class CommandMonitor:
         self.slow.add(session, request, microseconds)
 
     def note_cluster_wait(self, now_ms: int, took_ns: int) -> None:
-        """Record that commands have waited for another node, a Raft log or a change of their primary."""
+        """Record that commands have waited for another node, a Raft log, a loader or a new primary."""
         self.latencies.sample("cluster-wait", now_ms, took_ns / 1e9)
 
     def note_sizes(self, session: Session, request: list[bytes], reply_bytes: int, took_ns: int = 0) -> None:

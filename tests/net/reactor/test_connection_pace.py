@@ -3,6 +3,7 @@
 import socket
 import ssl
 from contextlib import ExitStack, suppress
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -61,13 +62,19 @@ def test_first_reads_and_closings_beyond_the_time_limit_wait_and_so_do_new_conne
         wait_until(lambda: len(loop._epoll.poll(0)) == 7)
         for done in range(1, 6):
             loop.doRead()
-            assert (factory.reads, factory.accepted) == ([b"second", *[b"first"] * done], 6)
-        loop.doRead()
-        assert factory.accepted == 7
+            assert (factory.reads, factory.accepted) == ([b"second", *[b"first"] * done], 7 if done == 5 else 6)
     wait_until(lambda: len(loop._epoll.poll(0)) == 7)
     for left in reversed(range(7)):
         loop.doRead()
         assert factory.accepted == left
+
+
+@pytest.mark.parametrize(("seconds", "served"), [(0, [2]), (1, [2, 3, 1])])
+def test_worker_receives_further_connections_only_if_there_is_time(monkeypatch, seconds, served):
+    monkeypatch.setattr(_connection_pace, "LOOP_CONNECTIONS_SECONDS", seconds)
+    opening = SimpleNamespace(is_opening=True)
+    sockets = {1: SimpleNamespace(factory=Factory()), 2: opening, 3: opening}
+    assert [fd for fd, _ in _connection_pace.paced([(fd, 1) for fd in sockets], sockets, lambda: 0)] == served
 
 
 def test_connection_is_opening_until_its_tls_handshake_has_ended(loop):
