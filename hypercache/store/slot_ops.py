@@ -106,7 +106,12 @@ def slot_digest(store: Store, slot: int) -> int:
 
 
 def joint_digest(store: Store, slots: Sequence[int], rehash_max: int) -> int | None:
-    """Return the sum of the slots' digests modulo 2^64, or None if more than ``rehash_max`` records would need hashing."""
+    """Return the sum of the slots' digests modulo 2^64, or None if more than ``rehash_max`` records would need hashing.
+
+    It is also None while the survivors of a flush are restored, because counting a slot then visits all its former records.
+    """
+    if store.table.settles:
+        return None
     # Cached, because an idle store gets the same query repeatedly. The version is the table's change and record counts.
     name, version = numbered(slots), store.table.changes << 64 | store.count
     now = store.removal_ms

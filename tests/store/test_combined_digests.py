@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hypercache.core import COMPILED
 from hypercache.slots import slot_of
 from hypercache.store import Store
 
@@ -50,3 +51,13 @@ def test_joint_digest_is_cached_while_the_store_is_unchanged(monkeypatch: pytest
     before = store.joint_digest(SLOTS, 100)
     monkeypatch.delattr("hypercache.store.Store.slot_digest")
     assert store.joint_digest(SLOTS, 100) == before
+
+
+@pytest.mark.skipif(not COMPILED, reason="only the compiled table flushes lazily")
+def test_there_is_no_joint_digest_while_the_survivors_of_a_flush_are_restored() -> None:
+    store = filled()
+    store.table.sift(store.table.stamp_of(b"a"))
+    assert store.joint_digest(SLOTS, 100) is None
+    while store.settles:
+        store.release_one()
+    assert store.joint_digest(SLOTS, 100) == sum(map(store.slot_digest, SLOTS[1:])) % (1 << 64)
