@@ -34,8 +34,6 @@ REPAIR_RECORDS_COUNT: Final = 1024
 REPAIR_SINGLE_SLOTS_COUNT: Final = 256
 # Slots that share one digest, if at most `REPAIR_RECORDS_COUNT` records in them have changed.
 REPAIR_JOINT_SLOTS_COUNT: Final = 1024
-# The slots that a node with clients compares by joint digests per tick.
-REPAIR_SLICE_SLOTS_COUNT: Final = 4096
 
 REPAIR_DOUBT_SECONDS: Final = 1.0
 REPAIR_SUSPECTS_MAX_COUNT: Final = 65_536

@@ -30,7 +30,6 @@ from hypercache.replication.sync._limits import (
     REPAIR_LOOK_SECONDS,
     REPAIR_RECORDS_COUNT,
     REPAIR_SINGLE_SLOTS_COUNT,
-    REPAIR_SLICE_SLOTS_COUNT,
     REPAIR_STRIKES_COUNT,
     REPAIR_SUSPECTS_MAX_COUNT,
     REPAIR_TICK_SECONDS,
@@ -200,7 +199,7 @@ class Repair:
         # it wakes the members only briefly.
         left = 0.0 if self._rest.is_on else max(0.0, self._total * (1 - (now - self._began) / self._interval))
         # The responses to a slice are handled in about one iteration, which only an idle node can spend on a whole store.
-        joint_max = SLOTS if self._rest.is_on else REPAIR_SLICE_SLOTS_COUNT
+        joint_max = SLOTS if self._rest.is_on else SLOTS // 4
         records = single_slots = joint_slots = 0
         while (
             self._queued > left

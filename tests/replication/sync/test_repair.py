@@ -60,7 +60,8 @@ def repair_of_many_stores():
 
 
 @pytest.mark.parametrize(("is_idle", "slots"), [(True, SLOTS), (False, SLOTS // 4)])
-def test_slice_of_an_overdue_round_is_limited(is_idle, slots):
+def test_slice_of_an_overdue_round_is_limited(monkeypatch, is_idle, slots):
+    monkeypatch.setattr("hypercache.replication.sync.repair.REPAIR_JOINT_SLOTS_COUNT", SLOTS // 16)
     repair = repair_of_many_stores()
     repair._rest.is_on = is_idle
     repair._began, queued = repair._began - 1, repair._queued
