@@ -143,6 +143,22 @@ def test_expire_may_apply_to_the_write_before_a_failed_one() -> None:
     assert not key.violation(1, 1, 10.0, 10.0)
 
 
+@pytest.mark.parametrize(("wiped", "may_return"), [((1, 2), True), ((1,), False)])
+def test_flushed_value_may_return_only_if_all_nodes_that_had_the_flush_lost_their_records(wiped, may_return) -> None:
+    world = SimulatedCluster(3).world
+    world.hosts[3].die(durable=True)
+    world.clock.advance(5)
+    load = ClusterLoad(world, deaths(1), pytest.fail, lambda _: 0)
+    key = load.keys[0]
+    key.end(key.begin(Write(0.0)), 0.0)
+    load._flush(lambda: None)
+    world.clock.advance(1)
+    for number in (1, 2):
+        world.hosts[number].die(durable=number not in wiped)
+    now = world.clock.seconds()
+    assert key.violation(1, 0, now, now) == ("" if may_return else "b'0:0' stands at 1, which was flushed")
+
+
 # Regressions found by the simulator
 
 

@@ -226,7 +226,8 @@ class ClusterLoad:
         self._flushes.append(flush)
 
         def on_reply(_: Any) -> None:
-            flush.ended = self._now()
+            witnesses = [(host, host.wipes) for host in self._world.hosts.values() if host.alive]
+            flush.ended, flush.is_lost = self._now(), lambda: all(host.wipes > before for host, before in witnesses)
             done()
 
         self.ask((b"FLUSHALL",), on_reply, lambda _: done())

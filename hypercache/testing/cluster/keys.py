@@ -6,7 +6,7 @@ Deleted, expired or flushed values must not reappear.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from math import inf
 
 import msgspec
@@ -27,6 +27,8 @@ class Flush(msgspec.Struct):
 
     begun: float
     ended: float = inf
+    # Returns whether all nodes that had it have lost their records. A node that has missed it may then return with older values.
+    is_lost: Callable[[], bool] = bool
 
 
 class WrittenKey:
@@ -83,7 +85,7 @@ class WrittenKey:
             return f"{self.name!r} stands at {number}, which was a deletion"
         if write.expires_until + self._skew < began:
             return f"{self.name!r} stands at {number}, which expired {began - write.expires_until:.3f} s ago"
-        if any(write.ended < flush.begun and flush.ended < began for flush in self._flushes):
+        if any(write.ended < flush.begun and flush.ended < began and not flush.is_lost() for flush in self._flushes):
             return f"{self.name!r} stands at {number}, which was flushed"
         return ""
 
