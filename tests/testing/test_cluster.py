@@ -159,6 +159,12 @@ def test_flushed_value_may_return_only_if_all_nodes_that_had_the_flush_lost_thei
     assert key.violation(1, 0, now, now) == ("" if may_return else "b'0:0' stands at 1, which was flushed")
 
 
+@pytest.mark.medium
+def test_first_run_of_a_process_equals_its_repetition() -> None:
+    first, second = run_module("tests.testing.repeated_run", "10246626013").splitlines()
+    assert first == second
+
+
 # Regressions found by the simulator
 
 

@@ -11,6 +11,8 @@ from functools import partial
 from twisted.logger import globalLogBeginner
 
 from hypercache.testing.raft.simulation import Outcome, SimulationError, simulate
+from hypercache.wire.messages import SCHEMA
+from hypercache.wire.schema import declare
 
 
 def run_seeds(
@@ -33,6 +35,9 @@ def run_seeds(
 def prepare_process() -> None:
     """Prepare a process that runs only simulations."""
     discard_logs()
+    # A message takes another path until its codec exists, so the first run of a process would differ from its repetition.
+    for message in SCHEMA:
+        declare(message)
     # The nodes are garbage when a run ends. With the default thresholds, scanning them while they live takes a third of the time.
     gc.freeze()
     gc.set_threshold(300_000, 3, 3)
