@@ -38,7 +38,9 @@ class Member(NodeProcess):
         self.is_paused = False
         self.resp_at, self.cluster_at, self.admin_at = free_port(), free_port(), free_port()
         resp = "off" if role == "storage" else self.resp_at
-        super().__init__(directory, f"--resp={resp}", f"--listen={self.cluster_at}", f"--admin={self.admin_at}", *options)
+        # A proxy's workers listen on the ports that follow a fixed one, which other tests may use.
+        listen = 0 if "--set=cluster.listen=0" in options else self.cluster_at
+        super().__init__(directory, f"--resp={resp}", f"--listen={listen}", f"--admin={self.admin_at}", *options)
 
     @property
     def is_alive(self) -> bool:
