@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import TransferError
-from hypercache.resp.state._write_watch import IMPORT_WATCH, IMPORTER_PREFIX, OFF
+from hypercache.resp.state._write_watch import IMPORT_WATCH, IMPORTER_PREFIX, OFF, WATCHDOG_NAME
 from hypercache.transfer.checkpoint import CHECKPOINT_KEY, CHECKPOINT_STORE, Checkpoint, ImportRunningError
 from hypercache.transfer.connection import ConnectionLostError, ReplyError
 from hypercache.transfer.retry import attempts, call, check_available
@@ -39,6 +39,7 @@ class Registration:
         self.replays = False  # whether commands follow the snapshot
         self.has_mode = False  # whether this import has turned on import mode
         self.must_unregister = False  # whether the cluster may have a checkpoint of this import
+        self._holds_watchdog = False  # whether `earlier_checkpoints` has named the connection
         self.has_written = False  # whether the target has keys that this import or its next run may replace
 
     @property
@@ -59,6 +60,9 @@ class Registration:
         self._loader.keeps_expired = self.replays
         if self.saved or self.group:
             call(self._connection, "CLIENT", "SETNAME", self._name)
+        elif self._holds_watchdog:
+            # An import without a checkpoint is another client for those that watch.
+            self._connection.attempt("CLIENT", "SETNAME", "")
         if self.saved:
             self._loader.selected = None
             call(self._connection, "SELECT", CHECKPOINT_STORE)
@@ -108,6 +112,14 @@ class Registration:
         """Change `IMPORT_WATCH` on all members, if the target has it."""
         command = ("HYPERCACHE.CONFIG", "RESET", IMPORT_WATCH) if state == OFF else ("CONFIG", "SET", IMPORT_WATCH, state)
         check_available(self._connection, self._connection.attempt(*command))
+
+    def earlier_checkpoints(self) -> dict[str, Checkpoint]:
+        """Return `checkpoints` once the leader's watchdog is not removing them. It cannot begin to until `register` has ended."""
+        if self._connections.is_tracked and self._has_store():
+            self._connection.attempt("CLIENT", "SETNAME", self._name)
+            self._holds_watchdog = True
+            self.require_ended([WATCHDOG_NAME])
+        return self.checkpoints()
 
     def checkpoints(self) -> dict[str, Checkpoint]:
         """Return the stored checkpoints, by client name."""

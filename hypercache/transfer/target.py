@@ -136,7 +136,7 @@ class Target:
         cluster = self.retry(self._connections.first_report)
         self._connections.is_tracked = bool(cluster.nodes)
         self._registration.checkpoint = Checkpoint(sources, merge, cluster, size=size, is_guarded=True)
-        found = self.retry(self._registration.checkpoints)
+        found = self.retry(self._registration.earlier_checkpoints)
         earlier = self._registration.of_source(found)
         self.retry(lambda: self._registration.require_ended(earlier if merge else found, waits=not self._registration.group))
         # An operator who has turned the mode off or flushed a database has given up that import, and the keys may be in use.

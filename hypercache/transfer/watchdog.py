@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from hypercache.errors import CommandError, RequestError
 from hypercache.resp.commands.cluster.continuity import Continuity
 from hypercache.resp.execution.import_source import IMPORT_MODE
-from hypercache.resp.state._write_watch import IMPORT_WATCH
+from hypercache.resp.state._write_watch import IMPORT_WATCH, WATCHDOG_NAME
 from hypercache.transfer._limits import (
     IMPORT_ABANDONED_SECONDS,
     IMPORT_FLUSHED_SECONDS,
@@ -102,7 +102,11 @@ class ImportWatchdog:
         )
         gives_up = is_flushed or absent_seconds >= IMPORT_ABANDONED_SECONDS
         is_killed = absent_seconds >= IMPORT_KILLED_SECONDS and not any(each.positions for each in checkpoints)
-        if not (gives_up or (is_killed and self._owns_mode)) or await self._has_importer():
+        if not (gives_up or (is_killed and self._owns_mode)):
+            return
+        # A new import also takes its name first and then looks for the other's, so at most one of the two goes on.
+        await connection.request("CLIENT", "SETNAME", WATCHDOG_NAME)
+        if await self._has_importer() or await connection.request("HGETALL", CHECKPOINT_KEY) != stored:
             return
         if await connection.request("DBSIZE") > bool(stored):
             return  # an application has a store of that name

@@ -10,10 +10,13 @@ from click.testing import CliRunner
 
 from hypercache.cli import main
 from hypercache.errors import TransferError
+from hypercache.resp.state._write_watch import IMPORTER_PREFIX, WATCHDOG_NAME
 from hypercache.transfer._guards import Guards
+from hypercache.transfer.checkpoint import CHECKPOINT_STORE
 from hypercache.transfer.connection import Connection, Server
 from hypercache.transfer.loader import Loader
 from hypercache.transfer.psync.source import Source
+from hypercache.transfer.registration import Registration
 from hypercache.transfer.target import Target
 from hypercache.wire import Operation
 from hypercache.wire.messages import ReplicateData
@@ -51,7 +54,7 @@ def fail_import(monkeypatch, port, *arguments):
 
     with monkeypatch.context() as patch:
         patch.setattr(Target, "finish", finish)
-        hypercache(port, "import", *arguments, status=1)
+        assert "interrupted" in hypercache(port, "import", *arguments, status=1)
 
 
 @pytest.mark.parametrize("event", [MISSED_BACKLOG, ("FLUSHALL",), ("SWAPDB 0 1",), ("DEL counter",)], ids=lambda each: each[0])
@@ -258,6 +261,34 @@ def test_target_keeps_its_keys_until_the_source_sends_the_next_snapshot(source, 
         with pytest.raises(TransferError, match="refused PSYNC"):
             follow()
     assert run(port, "DBSIZE") == 2
+
+
+def test_import_waits_while_the_leader_gives_up_an_earlier_one(source, start_node, monkeypatch):
+    port = start_node().resp_port
+    interrupted(source, port)
+    # This client acts as the watchdog, and keeps the real one idle.
+    with connect(port) as other, connect(port) as watchdog:
+        other.execute_command("CLIENT", "IMPORT-SOURCE", "ON")
+        run(port, "FLUSHALL")
+        watchdog.client_setname(WATCHDOG_NAME)
+        importers, seen = Registration.importers, []
+
+        def give_up(self):
+            monkeypatch.undo()
+            names = importers(self)
+            seen.append(watchdog.execute_command("CLIENT LIST").decode().count(f" name={IMPORTER_PREFIX}"))
+            run(
+                port,
+                "CONFIG SET import-mode no",
+                "HYPERCACHE.CONFIG RESET import-watch",
+                f"HYPERCACHE.STORE DROP {CHECKPOINT_STORE}",
+            )
+            watchdog.client_setname("")
+            return names
+
+        monkeypatch.setattr(Registration, "importers", give_up)
+        assert hypercache(port, "import", "--from", url(source))["keys"] == 3
+    assert seen == [2]
 
 
 def test_restore_keeps_the_keys_that_the_application_writes_meanwhile(start_node, tmp_path, monkeypatch):

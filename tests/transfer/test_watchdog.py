@@ -10,6 +10,7 @@ from twisted.internet.defer import fail, succeed
 
 from hypercache.errors import CommandError
 from hypercache.resp.commands.cluster.continuity import Continuity
+from hypercache.resp.state._write_watch import WATCHDOG_NAME
 from hypercache.transfer._limits import IMPORT_ABANDONED_SECONDS, IMPORT_FLUSHED_SECONDS, IMPORT_KILLED_SECONDS
 from hypercache.transfer.checkpoint import CHECKPOINT_STORE, Checkpoint, ClusterReport, Position
 from hypercache.transfer.watchdog import ImportWatchdog
@@ -24,6 +25,7 @@ class Cluster:
         positions = {"": Position("id", 1, 0)} if resumable else {}
         self.checkpoint = Checkpoint(["source"], False, ClusterReport((REPORT,)), positions)
         self.name, self.keys = b"first", 1
+        self.on_name = lambda name: None
         self.keyspace = SimpleNamespace(logged={CHECKPOINT_STORE}, importing=True)
         self.report, self.now, self.has_importer, self.is_leader, self.is_down = REPORT, 0.0, False, True, False
         self.watchdog = ImportWatchdog(
@@ -38,6 +40,8 @@ class Cluster:
     def request(self, name, *arguments):
         if self.is_down:
             return fail(CommandError("CLUSTERDOWN no leader"))
+        if name == "CLIENT":
+            self.on_name(arguments[1])
         self.keyspace.importing &= (name, *arguments) != ("HYPERCACHE.CONFIG", "RESET", "import-mode")
         if name == "HYPERCACHE.STORE":
             self.keyspace.logged.clear()
@@ -106,4 +110,11 @@ def test_import_that_no_check_has_seen_gets_its_own_time():
 def test_store_with_other_keys_is_not_dropped():
     cluster = Cluster(resumable=True)
     cluster.keys = 2
+    assert cluster.after(IMPORT_ABANDONED_SECONDS) == (True, True)
+
+
+@pytest.mark.parametrize(("name", "value"), [("has_importer", True), ("name", b"second")], ids=["connected", "gone"])
+def test_import_that_begins_before_the_watchdog_has_its_name_is_left_alone(name, value):
+    cluster = Cluster(resumable=True)
+    cluster.on_name = lambda taken: taken == WATCHDOG_NAME and setattr(cluster, name, value)
     assert cluster.after(IMPORT_ABANDONED_SECONDS) == (True, True)

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 IMPORTER_PREFIX: Final = "hypercache-import-"
 """The client name of `hypercache import` starts with this."""
 _IMPORTER_PREFIX: Final = IMPORTER_PREFIX.encode()
+WATCHDOG_NAME: Final = f"{IMPORTER_PREFIX}watchdog"
+"""The client name of the leader while it cleans up after an import. A new import waits for that client."""
 
 IMPORT_WATCH: Final = "import-watch"
 """A cluster-wide parameter with one of the following values."""

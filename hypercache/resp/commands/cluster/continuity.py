@@ -11,6 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.replies import array, bulk, error
 from hypercache.resp.session import internal_session
 from hypercache.resp.state._write_watch import IMPORTER_PREFIX as IMPORTER_PREFIX
+from hypercache.resp.state._write_watch import WATCHDOG_NAME
 from hypercache.resp.table import command
 
 if TYPE_CHECKING:
@@ -45,8 +46,9 @@ class Continuity(msgspec.Struct, frozen=True):
 
 def has_importer(server: ServerContext) -> bool:
     """Return whether `hypercache import`, or another client with CLIENT IMPORT-SOURCE ON, is connected to this member."""
-    prefix = IMPORTER_PREFIX.encode()
-    return any(each.session.import_source or (each.session.name or b"").startswith(prefix) for each in server.clients)
+    prefix, watchdog = IMPORTER_PREFIX.encode(), WATCHDOG_NAME.encode()
+    sessions = (each.session for each in server.clients if each.session.name != watchdog)
+    return any(each.import_source or (each.name or b"").startswith(prefix) for each in sessions)
 
 
 def _report_later(server: ServerContext, done: Callable[[bytes], None]) -> None:
