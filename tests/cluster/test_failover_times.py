@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from functools import partial
 from itertools import count, pairwise
 from types import SimpleNamespace
@@ -161,3 +162,37 @@ def test_an_unfenced_member_that_becomes_the_leader_returns(net: Network) -> Non
     net.until(lambda: victim.leads)
     assert victim.cluster_state.members[node_id].unfenced_since
     net.until(lambda: victim.cluster_state.members[node_id].may_be_primary, 5.0)
+
+
+def serve_again(net: Network, nodes: list[Node], seconds: float) -> None:
+    """Check that after a time some nodes are all in sync, and that each takes writes to each store."""
+    net.run(seconds)
+    assert all(node.cluster_state.members[node.identity.node_id].may_be_primary for node in nodes)
+    writers = [Writer(node, store, b"key") for node in nodes for store in STORES]
+    net.run(1.0)
+    assert [each.store for each in writers if each.longest_pause() > 0.5] == []
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("victim", [0, 1], ids=["leader", "follower"])
+def test_an_unfenced_member_returns_although_another_voter_is_dead(net: Network, victim: int) -> None:
+    *nodes, dead = start(net)
+    dead.kill()
+    net.run(3.0)
+    assert nodes[0].propose(SetMemberState(nodes[victim].identity.node_id, MemberState.DOWN, unfenced=True)).ok
+    serve_again(net, nodes, 3.0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
+def test_two_nodes_serve_after_a_partition_while_the_third_stays_dead(net: Network, seed: int) -> None:
+    rng = random.Random(seed)
+    dead, *nodes = rng.sample(start(net), 3)
+    dead.kill()
+    for _ in range(2):
+        net.run(rng.uniform(0.0, 3.0))
+        net.cut(*nodes)
+        net.run(rng.uniform(0.5, 4.0))
+        net.heal()
+    # A link that has lost data is replaced after 5 s.
+    serve_again(net, nodes, 10.0)

@@ -436,11 +436,12 @@ class Reconciler:
         """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones.
 
         The promises of former voters end at most one timeout after the voter epoch has begun (docs/internals/failover.md).
+        This node has stopped serving if it is unfenced itself, and the only live majority may need its confirmation.
         """
         state, own, now = self._state(), self._group.raft.node_id, self._clock.seconds()
         if state.voter_epoch != self._voter_epoch:
             self._voter_epoch, self._voter_epoch_since = state.voter_epoch, now
-        for node_id in sorted(self.suspects & state.members.keys()) if own in state.voters else ():
+        for node_id in sorted((self.suspects | {own}) & state.members.keys()) if own in state.voters else ():
             member = state.members[node_id]
             timeout = member.failover_ms / 1000 or self._interval + 2 * SUSPICION_PAUSE_SECONDS
             if member.unfenced_since and own not in member.fenced_by and now >= self._voter_epoch_since + timeout:
