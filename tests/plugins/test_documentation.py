@@ -17,6 +17,7 @@ FILE = re.compile(r"^`(\S+)`:\n\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 )
 def test_the_page_shows_the_files_of_the_example_as_they_are(page: str, name: str) -> None:
     example = ROOT / "examples" / name
-    shown = dict(FILE.findall((ROOT / "docs" / "guide" / page).read_text()))
+    found = FILE.findall((ROOT / "docs" / "guide" / page).read_text())
+    shown = {path.removeprefix(f"examples/{name}/"): text for path, text in found}
     files = [example / "pyproject.toml", *example.glob("src/**/*.py"), *example.glob("tests/*.py")]
     assert shown == {str(file.relative_to(example)): file.read_text() for file in files}
