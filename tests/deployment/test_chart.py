@@ -175,7 +175,7 @@ def test_only_nodes_get_the_remote_port_and_its_secrets():
     objects = rendered_by_name(*ALL_OPTIONS, *REMOTE, PROXIES)
     pod = objects["StatefulSet", "cache"]["template"]["spec"]
     (node,) = pod["containers"]
-    secrets = {each["name"]: each["secret"]["secretName"] for each in pod["volumes"]}
+    secrets = {each["name"]: each["secret"]["secretName"] for each in pod["volumes"] if "secret" in each}
     mounted = {each["mountPath"]: secrets.get(each["name"]) for each in node["volumeMounts"]}
     settings = dict(each.split("=")[1:] for each in node["args"] if each.startswith("--set=remote"))
     files = [mounted[path.rpartition("/")[0]] for path in settings.values() if path.startswith("/")]
