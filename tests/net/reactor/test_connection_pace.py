@@ -2,16 +2,20 @@
 
 import socket
 import ssl
+import time
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509 import load_pem_x509_certificate
 from twisted.internet import reactor
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.ssl import CertificateOptions
 from twisted.python.failure import Failure
 
+from hypercache.net.auth.issuing import make_authority
 from hypercache.net.reactor import _connection_pace
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.net.tls.transport import Handshakes, TLSFactory
@@ -27,11 +31,12 @@ def loop():
     found.connectionLost(Failure(ConnectionError()))
 
 
-def client_hello():
-    outgoing = ssl.MemoryBIO()
+def handshake(client):
+    """Continue a client's handshake. Return whether it has ended."""
     with suppress(ssl.SSLWantReadError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="cache").do_handshake()
-    return outgoing.read()
+        client.do_handshake()
+        return True
+    return False
 
 
 class Recorder(Protocol):
@@ -79,14 +84,20 @@ def test_worker_receives_further_connections_only_if_there_is_time(monkeypatch, 
 
 def test_connection_is_opening_until_its_tls_handshake_has_ended(loop):
     handshakes = Handshakes(reactor, 100, 60)
-    factory = TLSFactory(
-        CertificateOptions(), Factory.forProtocol(Protocol), dialled=False, clock=reactor, handshakes=handshakes, report=Mock()
-    )
+    issued, options = make_authority("cache", time.time()), CertificateOptions()
+    options.getContext().use_certificate(load_pem_x509_certificate(issued.certificate))
+    options.getContext().use_privatekey(load_pem_private_key(issued.key, None))
+    factory = TLSFactory(options, Factory.forProtocol(Protocol), dialled=False, clock=reactor, handshakes=handshakes, report=Mock())
     address = "127.0.0.1", loop.listenTCP(0, factory, interface="127.0.0.1").getHost().port
-    with socket.create_connection(address) as client:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with context.wrap_socket(socket.create_connection(address), do_handshake_on_connect=False) as client:
+        client.setblocking(False)
         wait_until(lambda: loop.doRead() or len(handshakes) == 1)
         (transport,) = [each for each in loop.getReaders() if getattr(each, "is_opening", False)]
-        client.sendall(client_hello()[:50])
+        assert not handshake(client)
         wait_until(lambda: loop._epoll.poll(0))
         loop.doRead()
-        assert (loop._epoll.poll(0), transport.is_opening) == ([], True)
+        assert transport.is_opening
+        wait_until(lambda: loop.doRead() or (handshake(client) and len(handshakes) == 0))
+        assert not transport.is_opening
