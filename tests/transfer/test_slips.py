@@ -266,7 +266,7 @@ def test_target_keeps_its_keys_until_the_source_sends_the_next_snapshot(source, 
 def test_import_waits_while_the_leader_gives_up_an_earlier_one(source, start_node, monkeypatch):
     port = start_node().resp_port
     interrupted(source, port)
-    # This client acts as the watchdog, and keeps the real one idle.
+    # One client keeps the real watchdog idle, and the second acts in its place.
     with connect(port) as other, connect(port) as watchdog:
         other.execute_command("CLIENT", "IMPORT-SOURCE", "ON")
         run(port, "FLUSHALL")

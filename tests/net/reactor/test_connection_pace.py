@@ -31,12 +31,11 @@ def loop():
     found.connectionLost(Failure(ConnectionError()))
 
 
-def handshake(client):
-    """Continue a client's handshake. Return whether it has ended."""
+def handshake(client, outgoing):
+    """Continue a client's handshake. Return the bytes that it sends."""
     with suppress(ssl.SSLWantReadError):
         client.do_handshake()
-        return True
-    return False
+    return outgoing.read()
 
 
 class Recorder(Protocol):
@@ -91,13 +90,25 @@ def test_connection_is_opening_until_its_tls_handshake_has_ended(loop):
     address = "127.0.0.1", loop.listenTCP(0, factory, interface="127.0.0.1").getHost().port
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with context.wrap_socket(socket.create_connection(address), do_handshake_on_connect=False) as client:
-        client.setblocking(False)
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = context.wrap_bio(incoming, outgoing)
+    with socket.create_connection(address) as client:
         wait_until(lambda: loop.doRead() or len(handshakes) == 1)
         (transport,) = [each for each in loop.getReaders() if getattr(each, "is_opening", False)]
-        assert not handshake(client)
-        wait_until(lambda: loop._epoll.poll(0))
-        loop.doRead()
-        assert transport.is_opening
-        wait_until(lambda: loop.doRead() or (handshake(client) and len(handshakes) == 0))
+        hello = handshake(tls, outgoing)
+        for part in (hello[:50], hello[50:]):
+            client.sendall(part)
+            wait_until(lambda: loop._epoll.poll(0))
+            loop.doRead()
+            assert (loop._epoll.poll(0), transport.is_opening) == ([], True)
+        client.setblocking(False)
+
+        def has_ended():
+            with suppress(BlockingIOError):
+                incoming.write(client.recv(65536))
+            client.sendall(handshake(tls, outgoing))
+            loop.doRead()
+            return len(handshakes) == 0
+
+        wait_until(has_ended)
         assert not transport.is_opening
