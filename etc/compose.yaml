@@ -16,7 +16,7 @@ x-environment: &environment
   HYPERCACHE_PERSISTENCE_MODE: log
 
 x-node: &node
-  image: hypercache:0.6.0
+  image: hypercache:0.7.0
   # Only node-1 builds the image, because parallel builds of one tag conflict. No registry has it.
   pull_policy: never
   environment: *environment

@@ -70,7 +70,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: "hypercache"}
       containers:
         - name: node
-          image: "hypercache:0.6.0"
+          image: "hypercache:0.7.0"
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

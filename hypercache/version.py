@@ -2,7 +2,7 @@
 
 from typing import Final
 
-__version__: Final = "0.6.0"
+__version__: Final = "0.7.0"
 
 REDIS_VERSION: Final = "7.4.0"
 """The Redis version whose commands and error texts are implemented. Clients enable features by it."""

@@ -1,6 +1,6 @@
 # All values with their defaults. docs/guide/kubernetes.md explains the image and the secrets, and lists other spellings.
 
-# One name, or a map with registry, repository, tag and digest. The default is hypercache:0.6.0
+# One name, or a map with registry, repository, tag and digest. The default is hypercache:0.7.0
 image:
 # Empty: the default of Kubernetes.
 imagePullPolicy: ""
