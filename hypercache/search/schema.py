@@ -118,6 +118,10 @@ class Schema(msgspec.Struct):
 
 def compile_field_path(text: bytes) -> Path:
     """Parse the path of a field. Only time can limit a regular expression, so replicas could disagree about its result."""
+    if text.startswith(b"$"):
+        # Redis reads ``$t`` as ``$.t`` here, although its JSON commands take that for the member "$t".
+        steps = text[1:].lstrip()
+        text = b"$" + steps if steps[:1] in (b"", b".", b"[") else b"$." + steps
     path = compile_path(text)
     if path.has_regex:
         raise unsupported("a regular expression in the JSONPath of a field")

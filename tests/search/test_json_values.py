@@ -62,3 +62,14 @@ def test_a_search_returns_booleans_as_numbers_and_sorts_with_case(client: Any) -
     assert search("* SORTBY paid DESC LIMIT 0 1").startswith("[3 b [paid 1 $ ")
     assert keys(client, "*", "SORTBY", "city") == keys(client, "*", "SORTBY", "name") == "c a b"
     assert keys(client, "@city:{oslo}") == "a c"
+
+
+def test_the_dot_after_the_root_is_optional_in_search_but_not_in_json_commands(client: Any) -> None:
+    paths = {"$t": "a", "$o.t": "b", "$l[*]": "c", "$*.t": "b", "$ .t": "a", "$$t": "d", "$.$t": "d"}
+    client.ask("JSON.SET", "p:1", "$", json.dumps({"t": "a", "o": {"t": "b"}, "l": ["c"], "$t": "d"}))
+    fields = [word for i, path in enumerate(paths) for word in (path, "AS", f"f{i}", "TAG")]
+    apply(client, [["FT.CREATE", "paths", "ON", "JSON", "PREFIX", "1", "p:", "SCHEMA", *fields]])
+    for i, (path, value) in enumerate(paths.items()):
+        assert text(client.ask("FT.SEARCH", "paths", f"@f{i}:{{{value}}}", "RETURN", 1, path)) == f"[1 p:1 [{path} {value}]]"
+    assert aggregate(client, "paths * LOAD 3 $o.t AS x") == "[1 [x b]]"
+    assert client.ask("JSON.GET", "p:1", "$t") == b'"d"'
