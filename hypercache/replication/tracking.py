@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
+from hypercache.resp._limits import TRACKING_STEP_COUNT
 from hypercache.resp.pubsub.channels import PREFIX
+from hypercache.resp.pubsub.tracking import REPLACED_STORE
 from hypercache.resp.replies import bulks, null_array
 from hypercache.slots import slot_of
 from hypercache.wire import NodeType
@@ -34,6 +36,7 @@ class TrackingSink(Sink):
         self._changes = changes
         # By link: the prefixes that the peer's clients track, each with the keys still to report.
         self._prefixes: dict[PeerLink, dict[bytes, list[bytes]]] = {}
+        self._cursors: dict[Store, int] = {}  # how far the keys of each replaced store have been broadcast
         self._registered = False
         trackers.catch_up = changes.drain
         trackers.watchers.subscribe(self._update_registration)
@@ -45,6 +48,7 @@ class TrackingSink(Sink):
             self._changes.add(self, invalidated=True)
         elif self._registered and not wanted:
             self._changes.remove(self)
+            self._cursors.clear()
         self._registered = wanted
 
     # Other nodes
@@ -89,8 +93,7 @@ class TrackingSink(Sink):
         """Invalidate expired keys. Of all replicas, only the primary broadcasts them."""
         writer, self._trackers.writer = self._trackers.writer, None
         self._trackers.changes(store.name, keys)
-        owned = store.owned
-        self._broadcast(keys if owned is None else [key for key in keys if owned[slot_of(key)]])
+        self._broadcast_owned(store, keys)
         self._trackers.writer = writer
 
     def flushed(self, store: Store, floor: int) -> None:
@@ -100,18 +103,40 @@ class TrackingSink(Sink):
             self._send_to_proxies(bulks([]))
 
     def replaced(self, store: Store) -> None:
-        """Invalidate all keys of a store. Proxies get a null instead of a list of keys."""
-        self._trackers.invalidate_all(store.name)
-        self._trackers.close_broadcast_clients()
-        self._send_to_proxies(null_array(2))
+        """Invalidate all keys of a store. Proxies get a null instead of a list of keys.
 
-    def _send_to_proxies(self, message: bytes) -> None:
-        for link, prefixes in self._prefixes.items():
+        Clients in broadcast mode that have selected another store get the names of the keys, as if those had been written.
+        """
+        self._trackers.invalidate_all(store.name)
+        self._trackers.close_broadcast_clients(lambda selected: selected.name == store.name)
+        self._send_to_proxies(null_array(2), REPLACED_STORE + store.name.encode())
+        self._cursors[store] = 0
+        self._changes.schedule_dispatch()
+
+    def _send_to_proxies(self, message: bytes, channel: bytes = b"") -> None:
+        for link in self._prefixes:
             if link.usable and link.greeting is not None and link.greeting.node_type == NodeType.PROXY:
-                link.send(Publish(PREFIX, next(iter(prefixes)), message))
+                link.send(Publish(PREFIX, channel, message))
+
+    def _broadcast_replaced(self) -> None:
+        cursors, self._cursors = self._cursors, {}
+        if not (self._trackers.prefixes or self._prefixes):
+            return
+        for store, cursor in cursors.items():
+            following, keys = store.scan(cursor, TRACKING_STEP_COUNT)
+            self._broadcast_owned(store, keys)
+            if following:
+                self._cursors[store] = following
+                self._changes.schedule_dispatch()
+
+    def _broadcast_owned(self, store: Store, keys: Collection[bytes]) -> None:
+        owned = store.owned
+        self._broadcast(keys if owned is None else [key for key in keys if owned[slot_of(key)]])
 
     def on_iteration_end(self) -> None:
         """Send the collected keys to the other nodes."""
+        if self._cursors:
+            self._broadcast_replaced()
         for link, prefixes in self._prefixes.items():
             for prefix, keys in prefixes.items():
                 if keys:

@@ -60,6 +60,60 @@ def test_lost_link_closes_the_connection_that_gets_broadcasts(entry: str) -> Non
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("sharding", ["on", "off"])
+@pytest.mark.parametrize("stopped", [1, 2, 3])
+def test_broadcasts_continue_through_the_graceful_restart_of_another_node(stopped: int, sharding: str) -> None:
+    cluster, proxy = cluster_with_entry("proxy")
+    cluster.set_sharding(sharding)
+    other = stopped % 3 + 1
+    clients = [CachingClient(cluster, number, "BCAST") for number in (other, proxy)]
+    for step in (cluster.stop, cluster.start):
+        step(stopped)
+        cluster.run(5.0)
+        for key in KEYS:
+            cluster.ask(other, "SET", key, "new")
+        cluster.run(0.1)
+        assert [(each.cached, each.nulls, each.connection.is_closed) for each in clients] == [(set(), 0, False)] * 2
+        for each in clients:
+            each.connection.replies.clear()
+
+
+@pytest.mark.medium
+def test_broadcast_client_is_closed_if_a_node_returns_without_a_link_to_its_proxy() -> None:
+    cluster, proxy = cluster_with_entry("proxy")
+    client = CachingClient(cluster, proxy, "BCAST")
+    cluster.stop(3)
+    cluster.run(1.0)
+    assert not client.connection.is_closed
+    cluster.partition([proxy], [3])
+    cluster.start(3)
+    cluster.wait(lambda: client.connection.is_closed)
+
+
+@pytest.mark.medium
+def test_graceful_stop_of_the_only_replica_closes_the_broadcast_clients_of_that_store() -> None:
+    cluster, proxy = cluster_with_entry("proxy")
+    assert cluster.ask_and_run(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
+    clients = [CachingClient(cluster, number, "BCAST", store="single") for number in (1, proxy)]
+    cluster.stop(3)
+    cluster.run(1.0)
+    assert [each.connection.is_closed for each in clients] == [True, True]
+
+
+@pytest.mark.medium
+def test_swap_of_other_databases_names_their_keys_to_broadcast_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.replication.tracking.TRACKING_STEP_COUNT", 2)
+    cluster, proxy = cluster_with_entry("proxy")
+    cluster.set_sharding("off")
+    cluster.set_sharding("off", "db1")
+    for name in ("selected", "dropped"):
+        assert cluster.ask_and_run(1, "HYPERCACHE.STORE", "CREATE", name) == b"OK"
+    clients = [CachingClient(cluster, each, "BCAST", store="selected") for each in (1, 2, 3, proxy)]
+    assert cluster.ask_and_run(1, "SWAPDB", 0, 1) == cluster.ask_and_run(1, "HYPERCACHE.STORE", "DROP", "dropped") == b"OK"
+    assert [(each.cached, each.nulls, each.connection.is_closed) for each in clients] == [(set(), 0, False)] * 4
+
+
+@pytest.mark.medium
 def test_new_stores_and_a_failed_proxy_invalidate_nothing() -> None:
     cluster, proxy = cluster_with_entry("proxy")
     clients = [CachingClient(cluster, number, *options) for number in (1, proxy) for options in ((), ("BCAST",))]

@@ -27,6 +27,7 @@ from hypercache.resp.pubsub.channels import (
     Name,
     may_match_key_events,
 )
+from hypercache.resp.pubsub.tracking import REPLACED_STORE
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
 
@@ -56,6 +57,7 @@ class ClusterPubSub:
         on_prefix_interest: PrefixInterest,
         on_tracked_keys: Callable[[bytes], None],
         is_in_doubt: Callable[[], bool] = bool,
+        on_replaced_store: Callable[[str], None] | None = None,
     ) -> None:
         self._channels = channels
         self._clock = clock
@@ -75,6 +77,7 @@ class ClusterPubSub:
         # Called with a link, a key prefix and the number of that node's clients that track the prefix.
         self._on_prefix_interest = on_prefix_interest
         self._on_tracked_keys = on_tracked_keys  # called with the changed keys that match a tracked prefix
+        self._on_replaced_store = on_replaced_store  # called instead with the name of a store whose keys have all changed
         self.after_delivery = self._order.after_delivery
         channels.remote, channels.may_have_remote_subscribers = self, False
 
@@ -106,7 +109,10 @@ class ClusterPubSub:
 
     def _on_publish(self, sender: PeerLink, message: Publish) -> None:
         if message.kind == PREFIX:
-            self._on_tracked_keys(message.message)
+            if self._on_replaced_store is not None and message.channel.startswith(REPLACED_STORE):
+                self._on_replaced_store(message.channel.removeprefix(REPLACED_STORE).decode(errors="replace"))
+            else:
+                self._on_tracked_keys(message.message)
         elif message.kind == AWAITED:
             kind, _, rest = message.message.decode(errors="replace").partition(" ")
             found, _, store = rest.partition(" ")

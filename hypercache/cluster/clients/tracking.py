@@ -32,6 +32,7 @@ class RemoteTracking:
         self._trackers = trackers
         # The prefixes sent over each link.
         self._sent: dict[PeerLink, frozenset[bytes]] = {}
+        self._view: View | None = None
         trackers.watchers.subscribe(self._prefixes_changed)
 
     # Links and the ring
@@ -45,9 +46,20 @@ class RemoteTracking:
     def link_down(self, link: PeerLink) -> None:
         """Invalidate the keys of other nodes, because changes on a cache node may be missed."""
         self._sent.pop(link, None)
-        if link.greeting is None or link.greeting.node_type == NodeType.CACHE:
-            self._trackers.invalidate_all(only_elsewhere=True)
+        if link.greeting is not None and link.greeting.node_type != NodeType.CACHE:
+            return
+        self._trackers.invalidate_all(only_elsewhere=True)
+        if self._has_sent_all_changes(link):
+            # The keys of a store with one replica leave with their node.
+            self._trackers.close_broadcast_clients(lambda store: store.replicas == 1)
+        else:
             self._trackers.close_broadcast_clients()
+
+    def _has_sent_all_changes(self, link: PeerLink) -> bool:
+        """Return whether a link ends in order, and its node stops or is no primary."""
+        if self._view is None:
+            return False
+        return link.shutdown.is_peer_stopping or (link.usable and not _is_primary(self._view, link.node_id))
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Start over on another link to the same node."""
@@ -56,8 +68,13 @@ class RemoteTracking:
 
     def ring_changed(self, before: View, after: View) -> None:
         """Invalidate the clients' caches if any primary changed: the old primary may not see further writes."""
-        if not after.has_same_primaries(before):
-            self._trackers.invalidate_all()
+        self._view = after
+        if after.has_same_primaries(before):
+            return
+        self._trackers.invalidate_all()
+        unlinked = after.live - before.live - {after.own_id, *(link.node_id for link in self._sent)}
+        if any(_is_primary(after, node) for node in unlinked):
+            self._trackers.close_broadcast_clients()
 
     # Incoming messages
 
@@ -79,6 +96,10 @@ class RemoteTracking:
         else:
             self._trackers.forget(everybody=True)
 
+    def on_replaced_store(self, name: str) -> None:
+        """Handle the news that all keys of a store have changed."""
+        self._trackers.close_broadcast_clients(lambda store: store.name == name)
+
     # Outgoing messages
 
     def _prefixes_changed(self) -> None:
@@ -91,3 +112,7 @@ class RemoteTracking:
         if prefixes != sent:
             self._sent[link] = frozenset(prefixes)
             send_interests([link], [((PREFIX, prefix), int(prefix in prefixes)) for prefix in prefixes ^ sent])
+
+
+def _is_primary(view: View, node: int) -> bool:
+    return any(each.served_by((node,)) for each in (view, *view.stores.values()))

@@ -27,6 +27,7 @@ from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, MAX_NODES_COUNT, VNODE
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
 from hypercache.net.peers.handshake import supports_our_version
+from hypercache.net.peers.shutdown import SHUTTING_DOWN
 from hypercache.releases import describe_level
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
@@ -125,9 +126,9 @@ class Membership:
         """Stop dialling and close the links gracefully. The Deferred fires when the last link is closed or aborted."""
         self._stopped = True
         links = self.links()
-        self._connector.stop()
         for link in links:
-            link.retire("this node is shutting down")
+            link.retire(SHUTTING_DOWN)
+        self._connector.stop()
         return DeferredList([link.when_lost() for link in links])
 
     @property

@@ -10,6 +10,9 @@ from hypercache.wire.messages import Goodbye
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
 
+SHUTTING_DOWN = "this node is shutting down"
+"""The reason in the Goodbye of a node that stops. Peers compare it, so it must not change."""
+
 _REASON_MAX_CHARACTERS = 63
 """Fits the one-byte length field even if every character takes 4 bytes in UTF-8."""
 
@@ -17,12 +20,13 @@ _REASON_MAX_CHARACTERS = 63
 class GracefulShutdown:
     """The graceful shutdown of one link. It is limited to `LINK_LINGER_SECONDS`, the timeout of the CLOSING state."""
 
-    __slots__ = ("_delayed", "_link", "_received", "_sent")
+    __slots__ = ("_delayed", "_link", "_received", "_sent", "is_peer_stopping")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._sent = False
         self._received = False
+        self.is_peer_stopping = False  # whether the peer has sent Goodbye because its node stops
         self._delayed: Goodbye | None = None  # waits for the peer to confirm fragmented messages
 
     @property
@@ -52,6 +56,7 @@ class GracefulShutdown:
         if not link.ending:
             link.ending = f"the peer sent Goodbye: {goodbye.reason}"
         self._received = True
+        self.is_peer_stopping = goodbye.reason == SHUTTING_DOWN
         if not self._sent:
             self._send_goodbye(goodbye.code, "goodbye")
         self.check()

@@ -4,7 +4,7 @@ A client that reads a key gets one invalidation at the key's next change. The ta
 invalidated. Clients in broadcast mode get invalidations for all keys with their prefixes, and their reads are not recorded.
 
 As in Redis, only a flush is sent as a null, which some clients ignore. If changes may have been missed for another reason, the
-tracked keys are invalidated by name, and clients in broadcast mode are disconnected.
+tracked keys are invalidated by name, and clients in broadcast mode, whose cached keys are unknown, are disconnected.
 
 `hypercache.replication.tracking` reports changes in local stores, and `hypercache.cluster.clients.tracking` those on other nodes.
 """
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 
 CHANNEL: Final = b"__redis__:invalidate"
 """The channel on which RESP2 clients receive redirected invalidations."""
+
+REPLACED_STORE: Final = b"\0store:"
+"""Precedes a store's name in the channel of the message that tells a proxy of its replaced content."""
 
 _OLDEST_COUNT: Final = 1024
 """Number of eviction candidates fetched at a time."""
@@ -396,10 +399,11 @@ class Trackers:
             if not keys:
                 del self._outdated[reads, store]
 
-    def close_broadcast_clients(self) -> None:
-        """Disconnect the clients in broadcast mode, whose cached keys are unknown, once no command is running."""
+    def close_broadcast_clients(self, is_affected: Callable[[Any], bool] = lambda store: True) -> None:
+        """Disconnect the clients in broadcast mode whose selected store is affected, once no command is running."""
         if self.prefixes and self.clock is not None:
-            self.clock.callLater(0, self._close_recipients, [each for each in self._clients.values() if each.mode == "bcast"])
+            clients = [each for each in self._clients.values() if each.mode == "bcast" and is_affected(each.session.store)]
+            self.clock.callLater(0, self._close_recipients, clients)
 
     def _close_recipients(self, clients: list[Tracking]) -> None:
         for tracking in clients:

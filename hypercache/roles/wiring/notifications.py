@@ -32,6 +32,7 @@ def connect_notifications(
         on_prefix_interest=on_prefix_interest,
         on_tracked_keys=tracking.on_tracked_keys,
         is_in_doubt=barrier.is_held,
+        on_replaced_store=tracking.on_replaced_store,
     )
     barrier.before_round.subscribe(pubsub.flush)
     # The barrier comes last: on a new link, its requests must follow the messages of the others.
