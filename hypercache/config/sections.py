@@ -74,7 +74,7 @@ class RespSettings(_Section, frozen=True):
     replica_backlog: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BACKLOG_BYTES
     replica_buffer: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BUFFER_BYTES
     replica_json: bool = False
-    sentinel_master: Annotated[str, Spec(choices=("source", "local"))] = "source"
+    sentinel_master: Annotated[str, Spec(choices=("auto", "source", "local"))] = "auto"
     authenticators: tuple[str, ...] = ()
 
 

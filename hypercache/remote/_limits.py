@@ -49,3 +49,6 @@ REMOTE_PROMOTE_SECONDS: Final = 10.0
 # The standby's cluster state records this often up to when it has all writes, less the time that its logs may not have synced.
 REMOTE_RECORD_SECONDS: Final = 60.0
 REMOTE_UNSYNCED_SECONDS: Final = 30.0
+# How long a node of a standby tries to connect to the source's client port, and how often until that has succeeded.
+SOURCE_PROBE_SECONDS: Final = 1.0
+SOURCE_PROBE_INTERVAL_SECONDS: Final = 5.0

@@ -210,7 +210,8 @@ class Exchanger:
         uncopied = uncopied_stores(self._cluster.state(), remote) if self._cluster.is_current else None
         request, definitions = Exchange(standing_of(remote), self._addresses, uncopied=uncopied), None
         if remote.role is Role.SOURCE:
-            request = replace(request, summary=self._member.latest(remote), primaries=self._member.primaries())
+            member = self._member
+            request = replace(request, summary=member.latest(remote), primaries=member.primaries(), logins=member.logins())
             if self._cluster.is_current and not hold_reason(self._cluster.state(), remote):
                 definitions, digest = self._definitions(remote)
                 request = replace(request, digest=digest)
@@ -257,7 +258,7 @@ class Exchanger:
             return Exchanged(standing_of(remote), inventory=await self._member.inventory(remote))
         is_from_source = (remote.role, peer.role, remote.epoch) == (Role.STANDBY, Role.SOURCE, peer.epoch)
         if is_from_source:
-            cluster.spread(Poll(remote.name, primaries=request.primaries))
+            cluster.spread(Poll(remote.name, primaries=request.primaries, logins=request.logins))
         is_restored = is_from_source and peer.checkpoint < remote.checkpoint
         if not is_restored:
             await cluster.update(peer.name, partial(self._with_facts, request))

@@ -23,6 +23,7 @@ from hypercache.cluster_state.remotes import (
 from hypercache.cluster_state.state import ControlState, Role
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.remote._limits import REMOTE_OFFLINE_SECONDS
+from hypercache.remote._source_access import SourceAccess, login_checksums
 from hypercache.remote.messages import Inventory, NodeReport, Poll, Summary
 from hypercache.remote.reports import rows_of
 from hypercache.remote.source._expiry import ExpiryTimes
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from hypercache.config import ReplicationSettings
     from hypercache.remote.connection import Connection
     from hypercache.remote.local_cluster import LocalCluster
-    from hypercache.remote.messages import Primaries
+    from hypercache.remote.messages import Logins, Primaries
     from hypercache.remote.standby.receiver import Receiver
     from hypercache.resp import ServerContext
     from hypercache.resp.remotes import RemoteReport
@@ -63,6 +64,7 @@ class RemoteMember:
         connect: returns a connection for a sender; None if the remote port is off.
         address: returns the advertised address of the remote port; empty if it is off.
         recovered: the state at the end of this node's log, which applies until the log is replayed.
+        new_access: returns a `SourceAccess`; None if all Sentinel clients get the same master.
     """
 
     def __init__(
@@ -76,6 +78,7 @@ class RemoteMember:
         address: Callable[[], str],
         boot: int,
         recovered: ControlState | None,
+        new_access: Callable[[], SourceAccess] | None = None,
     ) -> None:
         self._cluster = cluster
         self._server = server
@@ -91,6 +94,8 @@ class RemoteMember:
         self._received: dict[int, _Received] = {}  # by pair
         self._blocked: dict[int, str] = {}  # by pair: `RemoteReport.blocked`
         self._primaries: dict[int, tuple[Primaries, float]] = {}  # by pair: those of the source, and when they arrived
+        self._new_access = new_access
+        self._access: dict[int, SourceAccess] = {}  # by pair
         self._expiry = ExpiryTimes(cluster, settings.clock_skew_max)
         self._known_since: dict[int, float] = {}  # by pair: when this node learned of its epoch
         self._is_replayed = self._is_stopped = False
@@ -154,6 +159,15 @@ class RemoteMember:
         masters = ((name, sentinel.cluster and sentinel.cluster.primary(name)) for name in sentinel.stores())
         return {name: (each.node_id, each.host, each.port) for name, each in masters if each}
 
+    def logins(self) -> Logins:
+        """Return the logins that this source accepts."""
+        return {name: login_checksums(user) for name, user in self._server.users.all() if user.enabled}
+
+    def source_access(self, store: str) -> SourceAccess | None:
+        """See `hypercache.resp.sentinel.Sentinel.source_access`."""
+        remote = standby_for(self._state, store)
+        return None if remote is None else self._access.get(remote.pair_id)
+
     def source_primary(self, store: str) -> Instance | None:
         """See `hypercache.resp.sentinel.Sentinel.source_primary`. Without its source, a standby names itself, for its readers."""
         remote = standby_for(self._state, store)
@@ -162,11 +176,24 @@ class RemoteMember:
         if remote.pair_id not in self._primaries:
             return UNKNOWN_MASTER
         primary = self._primaries[remote.pair_id][0].get(store)
-        return None if primary is None else Instance(*primary)
+        if primary is None:
+            return None
+        access = self._access.get(remote.pair_id)
+        return UNKNOWN_MASTER if access is not None and access.is_reachable is None else Instance(*primary)
 
     def _is_source_silent(self, remote: Remote) -> bool:
         now, known = self._cluster.clock.seconds(), self._primaries.get(remote.pair_id)
         return now - (self._known_since.get(remote.pair_id, now) if known is None else known[1]) > REMOTE_OFFLINE_SECONDS
+
+    def _check_access(self, remote: Remote, primaries: Primaries, logins: Logins | None) -> None:
+        if self._new_access is None or not primaries:
+            return
+        if remote.pair_id not in self._access:
+            self._access[remote.pair_id] = self._new_access()
+        access = self._access[remote.pair_id]
+        access.logins = logins
+        _, host, port = next(iter(primaries.values()))
+        access.probe(host, port)
 
     def _keep_primaries(self, remote: Remote, primaries: Primaries) -> None:
         known, was_silent = self._primaries.get(remote.pair_id), self._is_source_silent(remote)
@@ -187,6 +214,7 @@ class RemoteMember:
                 self._primaries.pop(old.pair_id, None)
                 self._known_since.pop(old.pair_id, None)
             if new is None:
+                self._access.pop(before.remotes[name].pair_id, None)
                 _log.info("remote {name} was removed", name=name)
                 continue
             if new.pair_id not in self._known_since:
@@ -245,6 +273,7 @@ class RemoteMember:
         if poll.summary is not None:
             self.keep_summary(remote, poll.summary)
         if poll.primaries is not None and remote.role is Role.STANDBY:
+            self._check_access(remote, poll.primaries, poll.logins)
             self._keep_primaries(remote, poll.primaries)
         if poll.blocked is not None:
             self._blocked[remote.pair_id] = poll.blocked

@@ -165,6 +165,9 @@ class Summary(msgspec.Struct):
 Primaries = dict[str, tuple[int, str, int]]
 """By store, the master that a cluster names to Sentinel clients: its node id, host and client port."""
 
+Logins = dict[str, tuple[int, ...]]
+"""By enabled user, the `hypercache.remote._source_access.login_checksums`."""
+
 
 class Poll(_Tagged, frozen=True):
     """Asks a member of the same cluster for a `NodeReport`."""
@@ -174,6 +177,7 @@ class Poll(_Tagged, frozen=True):
     counted: tuple[str, ...] = ()  # the stores of which it must say whether they have keys
     blocked: str | None = None  # the latest `RemoteReport.blocked`, for the member to keep
     primaries: Primaries | None = None  # the latest of the source, for the member to keep
+    logins: Logins | None = None  # sent with ``primaries``
 
 
 class NodeReport(_Tagged, frozen=True):
@@ -238,6 +242,7 @@ class Exchange(_Tagged, frozen=True):
     uncopied: tuple[tuple[str, str], ...] | None = None  # the sender's `hypercache.cluster_state.remotes.uncopied_stores`
     asks_inventory: bool = False
     primaries: Primaries = {}  # from a source; release 0.5.0 sends none
+    logins: Logins | None = None  # from a source, since release 0.7.0
 
 
 class Exchanged(_Tagged, frozen=True):

@@ -51,6 +51,8 @@ SENTINEL_REFERRAL_SECONDS: Final = 3.0
 SENTINEL_REFERRALS_MAX_COUNT: Final = 4096
 # For this long after a refused write, the proxy of a standby names no master to that host.
 SENTINEL_WRITER_SECONDS: Final = 10.0
+# For this long, the nodes of a standby name the source to that host.
+SENTINEL_FOLLOWER_SECONDS: Final = 3600.0
 # After a source has stepped down, the other cluster may still name it as the master for this long.
 DEMOTION_SECONDS: Final = 1.0
 

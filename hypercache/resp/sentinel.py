@@ -5,7 +5,7 @@ does; ioredis, redis-rb and rueidis for replica reads) drops a connection unless
 records a *referral* on all nodes: for a few seconds, new connections from that client's host are shown the node's actual role.
 
 A standby names the primary of its source as the master, and its own nodes as replicas. So writers find the source, whichever
-cluster they ask.
+cluster they ask. A client that could not use the source is taken for a reader, and gets the standby's own primary.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.listeners import Listeners
 from hypercache.resp._limits import (
     SENTINEL_ALIASES_MAX_COUNT,
+    SENTINEL_FOLLOWER_SECONDS,
     SENTINEL_REFERRAL_SECONDS,
     SENTINEL_REFERRALS_MAX_COUNT,
     SENTINEL_SHARE_SECONDS,
@@ -32,6 +33,7 @@ from hypercache.resp.sentinel_events import SWITCH_MASTER as SWITCH_MASTER
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
+    from hypercache.resp.acl.rules import User
     from hypercache.resp.contracts import KeyspaceLike
     from hypercache.resp.pubsub.channels import Channels
     from hypercache.resp.session import Session
@@ -105,6 +107,17 @@ class Monitored(Protocol):
         """Make another node a store's primary. ``done`` is called later with the reply."""
 
 
+class Source(Protocol):
+    """The client port of a standby's source."""
+
+    @property
+    def is_reachable(self) -> bool | None:
+        """Whether this node can connect to it; None if that is not known yet."""
+
+    def accepts(self, name: str, user: User) -> bool:
+        """Return whether a user of this cluster can log in there."""
+
+
 class Sentinel:
     """The state behind the SENTINEL commands."""
 
@@ -119,10 +132,13 @@ class Sentinel:
         self.names: Sequence[str] = ()  # the default store's other names in SENTINEL MASTERS
         self.requires_auth = True  # whether clients must authenticate to find the primary
         self.shows_actual_role = False  # whether all clients are shown the actual role, with or without a referral
-        self._writers: dict[str, int] = {}  # by host: the Unix time until which it counts as a writer
+        self._writers: dict[str, int] = {}  # by host: when a write was last refused, in Unix milliseconds
+        self.writer_found: Listeners[[str]] = Listeners()  # notified of such a host, which the other nodes may not know
         self.names_source = True  # whether a standby names the primary of its source
         # Returns the primary of a store at the source, or `UNKNOWN_MASTER`; None if this cluster names its own.
         self.source_primary: Callable[[str], Instance | None] = lambda _: None
+        # Returns what decides which clients are sent to a store's source; None if all are.
+        self.source_access: Callable[[str], Source | None] = lambda _: None
         # Returns the host and port that a proxy advertises; None to use those that the client connected to.
         self.advertised = advertised or (lambda: None)
         self.no_quorum_reason = no_quorum_reason  # returns why CKQUORUM fails even with a majority; empty if it does not
@@ -131,7 +147,7 @@ class Sentinel:
         # The names that clients have used on any node, oldest first, each with when it was shared, in Unix milliseconds.
         self._aliases: dict[str, int] = {}
         self.name_used: Listeners[[str]] = Listeners()  # notified of a name that the other nodes may not know
-        self._announced: dict[str, MasterState] = {}  # by store
+        self._announced: dict[tuple[str, bool], MasterState] = {}  # by store, and `_follows_source`
         # By client host and store: when the current series of referrals began and when it expires, in Unix milliseconds.
         self._referrals: dict[tuple[str, str], tuple[int, int]] = {}
 
@@ -172,22 +188,61 @@ class Sentinel:
             del self._aliases[next(iter(self._aliases))]
         return True
 
+    # Standbys
+
     def source_of(self, store: str) -> Instance | None:
         """Return the master of a store if that is in another cluster, otherwise None."""
         return self.source_primary(store) if self.names_source else None
 
     def source_for(self, session: Session, store: str) -> Instance | None:
-        """Like `source_of`. A proxy cannot name that master. It names itself, unless it has just refused that host's write."""
-        is_writer = session.keyspace.now_ms <= self._writers.get(host_of(session), 0)
-        return self.source_of(store) if self.cluster is not None or is_writer else None
+        """Like `source_of`, but None for a client that stays with this cluster."""
+        return self.source_of(store) if self._follows_source(session, store) else None
+
+    def _follows_source(self, session: Session, store: str) -> bool:
+        if self.cluster is None:
+            # A proxy cannot name the source. It names no master instead, which only a writer can use.
+            return self._has_written(host_of(session), SENTINEL_WRITER_SECONDS)
+        source = self.source_access(store)
+        if source is None:
+            return True
+        account = session.account
+        if session.authenticated and not source.accepts(account.name, account.user):
+            return False
+        if self._has_written(host_of(session), SENTINEL_FOLLOWER_SECONDS):
+            return True
+        if session.authenticated and not account.user.nopass:
+            return source.is_reachable is not False
+        # The client's other connections may log in as any user.
+        return _serves_all_users(source, session)
+
+    def _has_written(self, host: str, seconds: float) -> bool:
+        return host in self._writers and self._keyspace.now_ms - self._writers[host] <= seconds * 1000
+
+    def may_be_misdirected(self, session: Session) -> bool:
+        """Return whether a writer may have been taken for a reader, although it can log in at the source."""
+        source = self.source_access(self.store_of(session.store.name))
+        if source is None or not source.accepts(session.account.name, session.account.user):
+            return False
+        return not _serves_all_users(source, session)
 
     def note_writer(self, session: Session) -> None:
         """Record that a standby has refused a client's write."""
         host = host_of(session)
+        if self.cluster is None:
+            self.learn_writer(host)
+        elif not self._has_written(host, SENTINEL_SHARE_SECONDS) and self.may_be_misdirected(session):
+            self.learn_writer(host)
+            self.writer_found(host)
+
+    def learn_writer(self, host: str) -> None:
+        """Send the clients of a host to the source, also those that only listen to events."""
         self._writers.pop(host, None)
-        self._writers[host] = session.keyspace.now_ms + int(SENTINEL_WRITER_SECONDS * 1000)
+        self._writers[host] = self._keyspace.now_ms
         if len(self._writers) > SENTINEL_REFERRALS_MAX_COUNT:
             del self._writers[next(iter(self._writers))]
+        for (store, follows), state in self._announced.items():
+            if follows:
+                self._publish(store, self._announced.get((store, False)), state, follows=True, host=host)
 
     # Events
 
@@ -196,19 +251,31 @@ class Sentinel:
         cluster = self.cluster
         assert cluster is not None
         before, self._announced = self._announced, {}
-        nodes, quorum = {each.node_id: each for each in cluster.nodes()}, cluster.quorum()
+        nodes = {each.node_id: each for each in cluster.nodes()}
         for store in self.stores():
-            old = before.get(store)
-            primary = self._primary_to_announce(cluster, store, old) or (None if old is None else old.primary)
-            if primary is None:
-                continue
-            new = self._announced[store] = MasterState(primary, {each.node_id: each for each in cluster.holders(store)}, nodes)
-            if old is None or old == new:
-                continue
-            for name in dict.fromkeys((store, DEFAULT, *self.names, *self._aliases)):
-                if self.store_of(name) == store:
-                    for channel, message in events(name, old, new, cluster.own_id, quorum):
-                        self._channels.publish_local(CHANNEL, channel, message.encode())
+            holders = {each.node_id: each for each in cluster.holders(store)}
+            for follows in (True, False):
+                old = before.get((store, follows))
+                primary = self._primary_to_announce(cluster, store, old) if follows else cluster.primary(store)
+                if primary is None and old is not None:
+                    primary = old.primary
+                if primary is not None:
+                    new = self._announced[store, follows] = MasterState(primary, holders, nodes)
+                    self._publish(store, old, new, follows=follows)
+
+    def _publish(self, store: str, old: MasterState | None, new: MasterState, *, follows: bool, host: str | None = None) -> None:
+        """Publish a change to the subscribers that follow the source, or to the others; with ``host``, only to that host's."""
+        if self.cluster is None or old is None or old == new:
+            return
+
+        def is_recipient(session: Session) -> bool:
+            return host in (None, host_of(session)) and self._follows_source(session, store) == follows
+
+        quorum = self.cluster.quorum()
+        for name in dict.fromkeys((store, DEFAULT, *self.names, *self._aliases)):
+            if self.store_of(name) == store:
+                for channel, message in events(name, old, new, self.cluster.own_id, quorum):
+                    self._channels.publish_to(is_recipient, CHANNEL, channel, message.encode())
 
     def _primary_to_announce(self, cluster: Monitored, store: str, old: MasterState | None) -> Instance | None:
         if (source := self.source_of(store)) is not None:
@@ -266,6 +333,11 @@ class Sentinel:
         if entry.channels in ("subscribe", "patterns"):
             return (EVENT_CHANNELS if entry.channels == "subscribe" else _EVENT_PATTERNS).issuperset(request[1:])
         return True
+
+
+def _serves_all_users(source: Source, session: Session) -> bool:
+    users = session.server.users.all()
+    return source.is_reachable is not False and all(source.accepts(name, user) for name, user in users if user.enabled)
 
 
 def host_of(session: Session) -> str:

@@ -16,7 +16,7 @@ from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
-from hypercache.resp.commands.cluster.referral import master_names, referral
+from hypercache.resp.commands.cluster.referral import master_names, referral, writer
 from hypercache.resp.execution.failover import REPLACED_MEANWHILE, SLOT_LOST
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
@@ -99,7 +99,8 @@ class CommandHandler(CommandFastPath):
         self.pause_max_ms = int(timeout * 500)  # how long commands wait for the end of CLIENT PAUSE before they are returned
         cancellable = CancellableCommands(lambda: self._table)
         # Commands that use connection state stay on the client's own node.
-        internal = shares.share_with(table.share_queries.values()), nearness.near, referral, master_names, *cancellable.commands
+        of_sentinel = referral, master_names, writer
+        internal = shares.share_with(table.share_queries.values()), nearness.near, *of_sentinel, *cancellable.commands
         self._table: CommandTable = CommandTable([*filter(_is_forwardable, table.commands.values()), *internal])
         self._clock = clock
         self._wall = wall

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.remote._source_access import SourceAccess
 from hypercache.remote.member import RemoteMember
 from hypercache.resp._limits import DEMOTION_SECONDS, SENTINEL_WRITER_SECONDS
 from tests.remote.pairs import ask, catch_up, fields, pair, remote, wait_for
@@ -162,3 +163,72 @@ def test_proxy_of_a_standby_names_no_master_to_a_writer_and_itself_to_a_reader()
     assert (client.ask(*MASTER), len(replicas(client)), worker.is_closed) == (None, 1, True)
     east.run(SENTINEL_WRITER_SECONDS + 1)
     assert (client.ask(*MASTER) is not None, replicas(client)) == (True, [])
+
+
+def add_user(cluster, name, password):
+    assert ask(cluster, "ACL", "SETUSER", name, "on", f">{password}", "~*", "&*", "+@all") == b"OK"
+    cluster.run(1.5)
+
+
+def logged_in(cluster, name, password, number=None):
+    client = cluster.client(number or cluster.first)
+    assert client.ask("AUTH", name, password) == b"OK"
+    return client
+
+
+def own_master(cluster):
+    primary = cluster.node(cluster.running()[0]).clients.server.sentinel.cluster.primary("default")
+    return [primary.host.encode(), b"%d" % primary.port]
+
+
+@pytest.mark.parametrize("at_source", ["no user", "another password", "disabled"])
+def test_reader_whose_login_the_source_lacks_stays_while_a_writer_on_its_host_follows(at_source) -> None:
+    east, west = pair()
+    for cluster in (east, west):
+        add_user(cluster, "app", "shared")
+    if at_source != "no user":
+        ask(east, "ACL", "SETUSER", "reader", *(("off", ">west") if at_source == "disabled" else ("on", ">east")))
+    add_user(west, "reader", "west")
+    for source, standby in ((east, west), (west, east), (east, west)):
+        logged_in(west, "app", "shared").ask("SET", "key", 1)
+        assert logged_in(west, "reader", "west").ask(*MASTER) == own_master(west)
+        assert logged_in(west, "app", "shared").ask(*MASTER) == own_master(source)
+        catch_up(source)
+        promote(standby)
+
+
+def test_reader_gets_the_failovers_of_the_standby_and_a_writer_those_of_the_source() -> None:
+    east, west = pair(3, 3)
+    for cluster, name in ((east, "app"), (west, "app"), (west, "reader")):
+        add_user(cluster, name, "secret")
+    events = [logged_in(west, name, "secret").send("SUBSCRIBE", "+switch-master") for name in ("app", "reader")]
+    for cluster in (east, west):
+        assert ask(cluster, "SENTINEL", "FAILOVER", "mymaster") == b"OK"
+    east.run(3.0)
+    masters = [[each[2].split()[3:] for each in some[1:] if each[2].startswith(b"mymaster")] for some in events]
+    assert masters == [[own_master(east)], [own_master(west)]]
+
+
+@pytest.mark.parametrize("write", [("SET", "key", 1), ("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "key")])
+@pytest.mark.parametrize("doubt", ["unreachable port", "unknown login"])
+def test_client_that_may_be_unable_to_use_the_source_stays_until_it_writes(monkeypatch, doubt, write) -> None:
+    if doubt == "unreachable port":
+        probe = SourceAccess.probe
+        monkeypatch.setattr(SourceAccess, "probe", lambda self, _, port: probe(self, "unknown.example", port))
+    east, west = pair(1, 3)
+    if doubt == "unknown login":
+        add_user(west, "reader", "secret")
+        assert is_refused(logged_in(west, "reader", "secret"), *write)
+    east.run(1.0)
+    assert [west.ask(each, *MASTER) for each in west.running()] == [own_master(west)] * 3
+    writer, events = west.client(west.first), west.client(west.running()[-1]).send("SUBSCRIBE", "+switch-master")
+    assert str(writer.ask(*write)).startswith("READONLY")
+    east.run(SENTINEL_WRITER_SECONDS + 1)
+    assert [west.ask(each, *MASTER) for each in west.running()] == [own_master(east)] * 3
+    assert (events[-1][2].split()[3:], writer.is_closed) == (own_master(east), True)
+
+
+def test_standby_can_name_its_source_to_all_clients() -> None:
+    east, west = pair(1, 1, "resp.sentinel_master=source")
+    add_user(west, "reader", "secret")
+    assert logged_in(west, "reader", "secret").ask(*MASTER) == own_master(east)

@@ -49,13 +49,13 @@ def closes_connection(session: Session, reply: bytes, *, blocks: bool = False) -
     if session.forwarded or session.clustered or session.store.has_vectors:
         return False
     if _STANDBY in reply:
-        session.server.sentinel.note_writer(session)
         read_only = session.server.admission.read_only
         # The key's primary can be ahead of this node.
         is_earlier = read_only.is_earlier_client(session) or not session.store.write_refusal
         if not (reply.endswith(_RECONNECT) or (blocks and is_earlier)):
             read_only.note_refusal(session)
             return False
+        session.server.sentinel.note_writer(session)
     elif reply != _NO_PRIMARY and not (reply.startswith(_UNKNOWN) and _MAYBE in reply):
         return False
     session.closing, session.withheld_error = True, reply[1:-2].decode(errors="replace")

@@ -123,13 +123,18 @@ class Channels:
         if self.fan_out is not None:
             receivers: int = self.fan_out.publish(kind, channel, message)
             return receivers
+        return self.publish_to(None, kind, channel, message)
+
+    def publish_to(self, is_recipient: Callable[[Session], bool] | None, kind: int, channel: bytes, message: bytes) -> int:
+        """Publish at once to some local subscribers, or to all for None, and return their number."""
         receivers = 0
         for _, subscribers, head in self.subscribers_of(kind, channel):
             # Encode once: the RESP3 form differs only in the first byte.
             encoded = head + bulk(message)
             as_push = b">" + encoded[1:]
-            receivers += len(subscribers)
-            for session in list(subscribers):
+            for session in list(filter(is_recipient, subscribers)):
+                receivers += 1
+                self.flush(session)
                 session.push(encoded if session.resp == 2 else as_push)
         return receivers
 

@@ -65,9 +65,14 @@ class ReadOnlyStores:
         return session.client_id in self._earlier_clients and not (session.forwarded or session.clustered)
 
     def note_refusal(self, session: Session) -> None:
-        """Close a client of the former source once it has the error for a write."""
-        if self._clock is not None and self.is_earlier_client(session) and self._has_reconnecting_clients:
-            self._earlier_clients.remove(session.client_id)
+        """Close a client that has taken this cluster for the source, once it has the error for a write."""
+        if session.forwarded or session.clustered:
+            return
+        server = self._server
+        server.sentinel.note_writer(session)
+        is_misdirected = server.channels.has_sentinel_clients and server.sentinel.may_be_misdirected(session)
+        if self._clock is not None and (is_misdirected or (self.is_earlier_client(session) and self._has_reconnecting_clients)):
+            self._earlier_clients.discard(session.client_id)
             self._clock.callLater(0, self._finish, session.client_id)
 
     @property

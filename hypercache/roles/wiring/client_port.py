@@ -133,7 +133,7 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     server.config.standalone = "never" if redirects else settings.resp.standalone
     server.sentinel.names = sentinel_names(settings.resp)
     server.sentinel.requires_auth = settings.resp.sentinel_auth
-    server.sentinel.names_source = settings.resp.sentinel_master == "source"
+    server.sentinel.names_source = settings.resp.sentinel_master != "local"
     server.sentinel.shows_actual_role = settings.resp.role == "actual"
     server.config.database_map.configured = stores_by_number(settings.resp)
     server.config.database_map.update({})

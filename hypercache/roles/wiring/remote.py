@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import DeferredList
@@ -11,6 +12,7 @@ from hypercache.errors import RemoteError
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, parse_address
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.remote._limits import REMOTE_REQUEST_MAX_BYTES
+from hypercache.remote._source_access import SourceAccess
 from hypercache.remote.channel import Responder
 from hypercache.remote.connection import Connection
 from hypercache.remote.local_cluster import LocalCluster
@@ -135,6 +137,7 @@ class RemoteWiring:
         )
         self._receiver = Receiver(cluster, replication, sharding.applier, acks, server.scheduler)
         pace = RateLimit(settings.remote.rate, env.reactor.seconds())
+        new_access = partial(SourceAccess, env.endpoint_for, env.reactor, server.sentinel.announce)
         self._member = RemoteMember(
             cluster,
             server,
@@ -144,6 +147,7 @@ class RemoteWiring:
             address=str if self.port is None else self.port.address,
             boot=env.identity.boot,
             recovered=consensus.recovered,
+            new_access=new_access if settings.resp.sentinel_master == "auto" else None,
         )
         self.service = server.cluster.remotes = RemoteService(
             cluster,
@@ -154,6 +158,7 @@ class RemoteWiring:
             has_tier=settings.persistence.mode == "storage",
         )
         server.sentinel.source_primary = self._member.source_primary
+        server.sentinel.source_access = self._member.source_access
         consensus.observers.subscribe(self._member.state_changed)
         responder = Responder(InternalRequest, lambda _, request: self._serve_member(request))
         cluster_port.add_handler(SyncHandler(RemoteRequest, responder.handle))

@@ -27,3 +27,10 @@ def master_names(session: Session, args: list[bytes]) -> bytes:
     for name in args[1:]:
         session.server.sentinel.learn(name.decode(errors="replace"))
     return OK
+
+
+@command("hypercache.writer", 2, "loading stale idempotent", "Records that a standby has refused a host's write.", group="server")
+def writer(session: Session, args: list[bytes]) -> bytes:
+    """Record a writer: ``host``."""
+    session.server.sentinel.learn_writer(args[1].decode(errors="replace"))
+    return OK
