@@ -13,6 +13,7 @@ from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.gate import CopyGate
 from hypercache.replication._copies.relay import Relay
+from hypercache.replication._dropped_stores import DroppedStores
 from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication._legacy.switch import GateSwitch
@@ -196,6 +197,7 @@ class Replication:
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
         )
         self.non_members.watch(lambda: not self.copies.is_settled, self.copies.on_foreign_change)
+        self.dropped_stores = DroppedStores(self.replicator, self.inbound, state)
         self.branches = BranchWatch(self.copies, self.replicator, state)
         self._relay = Relay(self.anti_entropy, self._clock)
         self.gate: CopyGate = CopyGate(
@@ -233,7 +235,8 @@ class Replication:
 
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers for replication messages from peers."""
-        acks, gate = BatchedAcks(self._clock), GateSwitch(lambda: self.gate if self.copies.is_enabled else self.stale_writes)
+        acks = BatchedAcks(self._clock)
+        gate = GateSwitch(lambda: self.gate if self.copies.is_enabled else self.stale_writes, self.dropped_stores.accepts)
         return [
             ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, gate, self.non_members),
             SyncHandler(CopyReport, self.copies.reports.handle),

@@ -185,18 +185,21 @@ class Keyspace:
             del self.undefined[name]
             if found.created not in (0, created):
                 found.discard_all()
-            if level != QUORUM:
+            elif level != QUORUM:
                 floor = max(floor, self._undefined_floor)
             self.stores[name] = found
         store = self.by_name(name, create=True)
         if store is None:
             return False
+        if level == QUORUM and store.created not in (0, created) and store is not found:
+            # Members may have sent changes of the earlier store since its drop.
+            store.discard_all()
         store.log = self._loading
         store.created, store.creation_floor = created, floor
-        store.apply_flush(floor)
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms
         store.level, store.replicas, store.expires_alone = level, replicas, level != QUORUM
+        store.apply_flush(floor)
         store.conflict_resolver = conflict_resolver
         self._set_refusal(store)
         if self._owned_of is not None:

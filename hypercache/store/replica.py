@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 import msgspec
 
 from hypercache.core import COMPILED
+from hypercache.levels import QUORUM
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store._limits import PATCHED_STRING_MIN_BYTES
@@ -257,9 +258,9 @@ def apply_flush(store: Store, stamp: int) -> None:
     """Drop all records at or below ``stamp``, and refuse such records from now on.
 
     The flush is lazy and takes constant time. Newer records are restored on access or by `maintain`; until then `len`
-    omits them.
+    omits them. Only the log flushes a quorum store, so a floor with a node's id belongs to an earlier store of its name.
     """
-    if stamp <= store.floor:
+    if stamp <= store.floor or (store.level == QUORUM and stamp & ORIGIN_MASK):
         return
     store.observe(stamp)
     store.floor = stamp

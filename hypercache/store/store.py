@@ -895,8 +895,9 @@ class Store:
         return max(self.floor >> MS_SHIFT, self._local_flush_ms)
 
     def discard_all(self) -> None:
-        """Reset the store to empty without journaling or raising the floor, so that records from peers are accepted again."""
+        """Reset the store to empty without journaling. The floor ends too, so that all records from peers are accepted again."""
         self._empty()
+        self.floor = 0
         self.invalidated = None
         self._tombstones.clear()
         self._invalidate_marks()

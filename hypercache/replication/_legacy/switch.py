@@ -14,10 +14,11 @@ if TYPE_CHECKING:
 
 
 class GateSwitch:
-    """A `Gate` that passes each call to the one that ``choose`` returns."""
+    """A `Gate` that passes each call to the one that ``choose`` returns. ``accepts_stores`` is `DroppedStores.accepts`."""
 
-    def __init__(self, choose: Callable[[], Gate]) -> None:
+    def __init__(self, choose: Callable[[], Gate], accepts_stores: Callable[[PeerLink, Iterable[str]], bool]) -> None:
         self._choose = choose
+        self._accepts_stores = accepts_stores
 
     def is_unannounced(self, link: PeerLink) -> bool:
         """See `Gate`."""
@@ -29,12 +30,13 @@ class GateSwitch:
 
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """See `Gate`."""
-        return self._choose().accepts_unit(link, parts)
+        parts = list(parts)
+        return self._accepts_stores(link, (part.message.store for part in parts)) and self._choose().accepts_unit(link, parts)
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
         """See `Gate`."""
-        return self._choose().accepts_single(link, message, stamp)
+        return self._accepts_stores(link, (message.store,)) and self._choose().accepts_single(link, message, stamp)
 
     def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
         """See `Gate`."""
-        return self._choose().accepts(link, name, versions)
+        return self._accepts_stores(link, (name,)) and self._choose().accepts(link, name, versions)

@@ -55,6 +55,7 @@ class InboundStream:
         expected: the position on which the next unit may build; 0 if it must stand alone.
         begun: as in the `UnitHead` of that unit.
         screened: whether each unit must be checked (`hypercache.replication.sync._screening.Gate`).
+        may_miss_drop: the same, because the member may not have applied the drop of a store.
     """
 
     __slots__ = (
@@ -72,6 +73,7 @@ class InboundStream:
         "begun",
         "boot",
         "expected",
+        "may_miss_drop",
         "position",
         "screened",
     )
@@ -81,7 +83,7 @@ class InboundStream:
         self.position = self.expected = 0
         self.begun = b""
         self._torn = True
-        self.screened = False
+        self.screened = self.may_miss_drop = False
         self._records_request = (0, 0)  # boot and number of the last request of anti-entropy that was applied since the last unit
         self._streams = streams
         self._parts: dict[int, Part] = {}
@@ -105,7 +107,7 @@ class InboundStream:
     @property
     def fast_position(self) -> int:
         """The position on which a unit must build for the compiled core to apply it; 0 for none."""
-        return 0 if self._torn or self.screened else self.expected
+        return 0 if self._torn or self.screened or self.may_miss_drop else self.expected
 
     def stage(self, number: int, part: Part) -> None:
         """Store a part until its commit. The first part of a unit drops those of one that the sender has abandoned."""

@@ -130,6 +130,7 @@ class RaftWiring:
             self._update_features,
             # The stores precede the ring: the slot comparison that a ring change triggers skips stores that do not exist yet.
             self.stores.changed,
+            sharding.replication.dropped_stores.applied,
             self._update_databases,
             self.libraries.changed,
             self.metadata.changed,
