@@ -13,8 +13,9 @@ import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan
 from hypercache.cluster_state.plans import LASTING_PLANS_LEVEL, PlanData, encode_plan, reported_view, target_layout_of, target_of
+from hypercache.cluster_state.remotes import missing_holder
 from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_async, is_held_by_all
-from hypercache.cluster_state.state import MemberState, RingMember
+from hypercache.cluster_state.state import Level, MemberState, RingMember
 from hypercache.cluster_state.zones import supports_zones, with_zones
 from hypercache.limits import DATABASES_COUNT, MEMBER_TEXT_MAX_BYTES
 
@@ -75,7 +76,21 @@ def desired_ring(state: ControlState, view: RingView) -> tuple[RingMember, ...]:
         for node_id, member in sorted(state.members.items())
         if member.may_own_slots and (_stays(view, member) if state.in_ring(node_id) else _may_join(view, member))
     )
+    if any(not state.in_ring(each.node_id) for each in wanted) and _must_replace_half(state):
+        wanted = tuple(each for each in wanted if state.members[each.node_id].is_alive)
     return with_zones(state, wanted) or state.ring
+
+
+def _must_replace_half(state: ControlState) -> bool:
+    """Return True if a quorum store cannot serve because half of the ring is down, and the other half has all stores."""
+    ring = [state.members[each.node_id] for each in state.ring if each.node_id in state.members]
+    half, odd = divmod(len(state.ring), 2)
+    down = [each for each in ring if not each.is_alive and not each.unfenced_since]
+    if odd or len(down) != half or sum(each.may_be_primary for each in ring) != half:
+        return False
+    replicas = {name: state.replicas_of(name) for name in state.stores}
+    is_blocked = any(each.level is Level.QUORUM and replicas[name] >= len(state.ring) for name, each in state.stores.items())
+    return is_blocked and min(state.replicas, *replicas.values()) > half and not missing_holder(state, lambda _: True)
 
 
 def _stays(view: RingView, member: Member) -> bool:

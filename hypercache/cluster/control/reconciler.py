@@ -8,7 +8,7 @@ through log entries.
 from __future__ import annotations
 
 from functools import partial
-from math import ceil
+from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -165,7 +165,7 @@ class Reconciler:
         self._checked_at = self._due_at = 0.0
         self._is_cut_off = False
         self._voter_epoch, self._voter_epoch_since = -1, 0.0  # the latest one, and when this node first saw it
-        self._suspicions_count_from = 0.0  # the clock time from which this node may mark members down
+        self._suspicions_count_from = -inf  # the clock time from which this node may mark members down
         # The leader that got this node's last reports, and the kinds of them that were not empty.
         self._reported_to = 0
         self._reported: set[_Report] = set()
@@ -422,8 +422,7 @@ class Reconciler:
         if not state.in_ring(own.node_id):
             return self._unsaved_report(state, known)
         if not self.is_fit():
-            others = any(each.may_be_primary for each in state.members.values() if each is not known)
-            return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
+            return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and self._has_successors(state) else None
         if known.is_in_sync:
             self._indexing_since = None
         elif known.is_alive and self.is_in_sync() and not self._waits_for_indexes(state, known):
@@ -431,6 +430,15 @@ class Reconciler:
         if not known.may_be_primary:
             return None
         return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
+
+    def _has_successors(self, state: ControlState) -> bool:
+        """Return True if other members are in sync. The leader first gets time to mark those down that have failed in an outage.
+
+        Otherwise a dead member would count as the last one that was in sync.
+        """
+        others = {node_id for node_id, each in state.members.items() if each.may_be_primary} - {self._group.raft.node_id}
+        is_early = self._is_cut_off or self._clock.seconds() < self._suspicions_count_from + SUSPICION_REPORT_SECONDS
+        return bool(others) and not (is_early and others & self.suspects)
 
     def _fence_confirmation(self) -> ConfirmFence | None:
         """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones.
@@ -585,13 +593,16 @@ class Reconciler:
 
 
 def _is_outdated(state: ControlState, reported: AddMember) -> bool:
-    """Return True if a member's own description differs from its record. Non-members and older boots are ignored."""
+    """Return True if a member's own description differs from its record. Non-members are ignored."""
     known = state.members.get(reported.node_id)
     if known is not None and known.state is MemberState.REJOINING:
         # A node with older files sends no further join request once another member has dialled it.
         return not state.in_group(known.node_id)
-    if known is None or reported.boot < known.boot:
+    if known is None:
         return False
+    if reported.boot < known.boot:
+        # A cache node finds the later boot in the log, and exits. The other roles have no log.
+        return not known.may_vote and known.state is not MemberState.LEAVING
     fields = (reported.address, reported.client_address, reported.name, reported.capabilities, reported.boot)
     return fields != (known.address, known.client_address, known.name, known.capabilities, known.boot)
 

@@ -182,11 +182,14 @@ class Epoch:
 
     @property
     def forgotten(self) -> int:
-        """Number of replicas without a synced epoch if the rest are no majority, so that a loss must be accepted; else 0."""
+        """Number of replicas without a synced epoch if the rest are too few, so that a loss must be accepted; else 0."""
         if self.phase is not Phase.GATHERING:
             return 0
-        count = sum(not response.synced_epoch for response in self._responses.values()) + (not self._synced_epoch)
-        return count if 2 * (len(self.acting.active) - count) <= len(self.acting.active) else 0
+        epochs = [self._synced_epoch, *(response.synced_epoch for response in self._responses.values())]
+        count, total = epochs.count(0), len(self.acting.active)
+        # The other half suffices only if all its replicas have kept their data.
+        is_lost = 2 * count > total or (2 * count == total and LEFT_OVER in epochs)
+        return count if is_lost else 0
 
     @property
     def needs_refill(self) -> bool:
@@ -345,14 +348,18 @@ class Epoch:
         return [*self._probes(), *self._gathered()]
 
     def _gathered(self) -> list[Effect]:
-        """Choose the replicas to pull from, once a majority has responded."""
+        """Choose the replicas to pull from, once those that have responded must have every acknowledged write."""
         if self.phase is not Phase.GATHERING:
             return []
         responses = {node: response for node, response in self._responses.items() if response.synced_epoch}
         counted = set(responses)
         if self._synced_epoch:
             counted.add(self._me)
-        if not is_majority(counted, self.acting.active):
+        proven = {
+            node for node in counted if (responses[node].synced_epoch if node in responses else self._synced_epoch) > LEFT_OVER
+        }
+        is_complete = is_majority(proven, self.acting.active) or self._half_suffices(proven)
+        if not (is_complete or is_majority(counted, self.acting.active)):
             return []
         # Everything acknowledged in or before the latest epoch is on a majority that is in sync with that epoch. Any other data on
         # the remaining replicas was never acknowledged or has been overwritten, and must not win by its stamp.
@@ -362,13 +369,16 @@ class Epoch:
             response.synced_epoch == latest and response.equal for response in responses.values()
         )
         self._planned_pulls = [Pull(node, latest, overwrite and not index) for index, node in enumerate(sources)]
-        proven = {
-            node for node in counted if (responses[node].synced_epoch if node in responses else self._synced_epoch) > LEFT_OVER
-        }
-        if self._has_tier and not is_majority(proven, self.acting.active):
+        if self._has_tier and not is_complete:
             self._planned_refill = Refill(has_survivor=bool(proven))
         self.phase = Phase.PULLING
         return self._pull_next()
+
+    def _half_suffices(self, proven: set[int]) -> bool:
+        """Return True for exactly half of the replicas, which meet every majority, if the others can be synced or replaced."""
+        active = self.acting.active
+        can_continue = bool(self.acting.planned) or is_majority((self._me, *self._responses), active)
+        return can_continue and 2 * len(proven.intersection(active)) == len(active)
 
     def _pull_next(self) -> list[Effect]:
         if self._planned_pulls:
@@ -386,18 +396,16 @@ class Epoch:
         return [Settle(), *self._probes()]
 
     def _progress(self, node: int | None = None) -> list[Effect]:
-        """Serve once a majority is in sync. Once a majority of the planned nodes is too, require their acks and confirm them."""
+        """Serve once a majority is in sync. Once a majority of the planned nodes is, require their acks and confirm them."""
         effects: list[Effect] = []
-        synced = {node}
         if self.phase is Phase.SETTLING and self._is_in_sync:
             self.phase = Phase.SERVING
-            # Other planned nodes may have got in sync during a pause.
-            synced.update(self.quorum.in_sync)
             effects.append(Serve())
         acting, quorum = self.acting, self.quorum
-        if self.phase is Phase.SERVING and acting.planned:
+        # A settled primary has every acknowledged write, so a plan can replace replicas without which it cannot serve.
+        if acting.planned:
             if quorum.planned:
-                joined = [each for each in acting.planned if each in synced and each not in self._confirmed]
+                joined = [each for each in acting.planned if each == node and each not in self._confirmed]
             elif is_majority(quorum.in_sync, acting.planned):
                 # From now on every change also needs a majority of the planned nodes. Some of them may lack earlier changes.
                 quorum.planned = acting.planned

@@ -4,7 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.replication.quorum.model.takeover import Confirm, Effect, Epoch, Pause, Phase, Probe, Pull, Ready, Serve, Settle
+from hypercache.replication.quorum.model.takeover import (
+    LEFT_OVER,
+    Confirm,
+    Effect,
+    Epoch,
+    Pause,
+    Phase,
+    Probe,
+    Pull,
+    Ready,
+    Serve,
+    Settle,
+)
 from hypercache.replication.quorum.model.views import Acting
 
 ME, A, B, C, D = 1, 2, 3, 4, 5
@@ -204,7 +216,7 @@ def test_primary_confirms_itself_if_it_stays_in_the_plan() -> None:
     assert epoch.confirmed(C) == [Ready(T + 1)]
 
 
-def test_planned_node_that_gets_in_sync_during_a_pause_is_confirmed_after_it() -> None:
+def test_planned_node_that_gets_in_sync_during_a_pause_is_confirmed_without_an_active_majority() -> None:
     epoch = serving((ME, A))
     epoch.changed(Acting(T + 1, T, ME, (ME, A), (ME, C)))
     assert epoch.record_synced_epoch(C, T) == [Confirm(ME), Confirm(C)]
@@ -212,9 +224,29 @@ def test_planned_node_that_gets_in_sync_during_a_pause_is_confirmed_after_it() -
     for restarted in (A, C):
         epoch.record_synced_epoch(restarted, 0)
     assert Pause() in epoch.changed(Acting(T + 2, T, ME, (ME, A), (ME, C)))
-    assert epoch.record_synced_epoch(C, T) == []
-    assert epoch.record_synced_epoch(A, T) == [Serve(), Confirm(C)]
+    assert epoch.record_synced_epoch(C, T) == [Confirm(C)]
     assert epoch.confirmed(C) == [Ready(T + 2)]
+    assert not epoch.serves
+    assert epoch.record_synced_epoch(A, T) == [Serve()]
+
+
+@pytest.mark.parametrize(
+    ("active", "level", "settles"),
+    [((ME, A), L, True), ((ME, A), 0, False), ((ME, A), LEFT_OVER, False), ((ME, A, B), L, False), ((ME, A, B, D), L, False)],
+)
+def test_plan_lets_half_of_the_replicas_settle_if_they_have_kept_their_data(
+    active: tuple[int, ...], level: int, settles: bool
+) -> None:
+    epoch = epoch_of(active, level=level)
+    assert Settle() not in epoch.start()
+    assert (Settle() in epoch.changed(Acting(T + 1, T, ME, active, (ME, C)))) is settles
+
+
+def test_empty_primary_of_two_pulls_from_the_other_replica() -> None:
+    epoch = epoch_of((ME, A), level=0)
+    epoch.start()
+    assert not epoch.forgotten
+    assert gather(epoch, (A, L, False)) == [Pull(A, L, True)]
 
 
 def test_node_that_lost_its_state_is_not_confirmed() -> None:
