@@ -32,6 +32,11 @@ def sequence_of(boot: int, counter: int) -> int:
     return boot << _COUNTER_BITS | counter
 
 
+def boot_of(sequence: int) -> int:
+    """Return the boot number in a sequence number."""
+    return sequence >> _COUNTER_BITS
+
+
 def proposal_of(data: bytes) -> Propose:
     """Decode the proposal in an entry of type 1. Raises MalformedMessageError if it is invalid."""
     return Propose.decode_payload(data)
@@ -91,6 +96,11 @@ class Sessions:
             oldest = min(session.answers)
             del session.answers[oldest]
             session.lowest = oldest + 1
+
+    def lowest_of(self, client: int) -> int:
+        """Return the sequence number below which a client's proposals are stale; 0 if it has made none."""
+        session = self._sessions.get(client)
+        return 0 if session is None else session.lowest
 
     def forget(self, clients: Iterable[int]) -> None:
         """Drop the sessions of removed members. All nodes must call this at the same log index."""

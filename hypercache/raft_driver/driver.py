@@ -98,7 +98,7 @@ class Consensus:
         self._failed = failed
         resend = raft.options.election_ticks
         timeout_ticks = max(1, round(limits.patience / limits.tick))
-        self._proposals = Proposals(raft, boot, machine.prepare, timeout=timeout_ticks, resend=resend)
+        self._proposals = Proposals(raft, boot, machine.prepare, timeout=timeout_ticks, resend=resend, started=clock.seconds())
         self._reads = Reads(raft, boot, timeout=timeout_ticks, resend=resend)
         self.applying = EntryApplier(machine, raft.node_id, self._proposals.answered)
         self._snapshots = Snapshots(raft, self.applying, storage, journal, snapshot_journal, limits, self._fail, prepare_freeze)
@@ -265,6 +265,10 @@ class Consensus:
         is_electing = all(raft.role.votes.values()) if isinstance(raft.role, Candidate) else raft.term > term and raft.vote
         if raft.promotable and not (self.stopped or raft.has_live_leader or is_electing):
             self.campaign()
+
+    def foreign_boot(self) -> int:
+        """Return the boot number of another process with this node's id, if the node's session is still that one's; else 0."""
+        return self._proposals.foreign_boot(self.applying.sessions.lowest_of(self.raft.node_id))
 
     def quiet_seconds(self) -> float:
         """Return for how long this node has not helped a leader of an earlier term to confirm a read, not even as that leader."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+import xxhash
 from twisted.internet.defer import Deferred, fail
 
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, TransferringError
-from hypercache.raft.sessions import sequence_of
+from hypercache.raft.sessions import boot_of, sequence_of
 from hypercache.raft_driver._limits import RAFT_PROPOSALS_MAX_BYTES, RAFT_PROPOSALS_MAX_COUNT
 from hypercache.serving import Verdict
 from hypercache.wire.codes import Status
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
 
     from hypercache.raft import Raft
     from hypercache.wire.messages import ProposeResponse
+
+_FIRST_COUNTER_END: Final = 1 << 36
+"""Leaves at least 93 % of a boot's sequence numbers."""
 
 
 class _Proposal(msgspec.Struct):
@@ -33,16 +37,22 @@ class _Proposal(msgspec.Struct):
 
 
 class Proposals:
-    """The pending proposals of one boot of a node."""
+    """The pending proposals of one boot of a node.
 
-    def __init__(self, raft: Raft, boot: int, prepare: Callable[[bytes], bytes], *, timeout: int, resend: int) -> None:
+    A restored or emptied data directory repeats boot numbers, and the log has the proposals of those earlier processes. So the
+    counter begins at a hash of ``started``, the clock time of this start, and their results answer no proposal of this process.
+    """
+
+    def __init__(
+        self, raft: Raft, boot: int, prepare: Callable[[bytes], bytes], *, timeout: int, resend: int, started: float = 0.0
+    ) -> None:
         self._raft = raft
         self._boot = boot  # the node's start count
         self._prepare = prepare  # run by the leader on each proposal (`StateMachine.prepare`)
         self._timeout = timeout  # timeout in ticks
         self._resend = resend  # retry interval in ticks
         self._ticks = 0
-        self._counter = 0
+        self._first = self._counter = xxhash.xxh64_intdigest(repr(started).encode()) % _FIRST_COUNTER_END if started else 0
         self._bytes = 0
         # Ordered by sequence number, so the first is the lowest unanswered one.
         self._pending: dict[int, _Proposal] = {}
@@ -69,6 +79,11 @@ class Proposals:
             self._take(sequence)
             return fail(error)
         return proposal.answer
+
+    def foreign_boot(self, sequence: int) -> int:
+        """Return the boot number in a sequence number of this node; 0 if this process has issued it."""
+        is_own = self._first <= sequence - sequence_of(self._boot, 0) <= self._counter
+        return 0 if is_own else boot_of(sequence)
 
     def answered(self, sequence: int, answer: bytes) -> None:
         """Complete a proposal with the state machine's result."""

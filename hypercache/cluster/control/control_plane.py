@@ -163,16 +163,16 @@ class ControlPlane:
             # The whole log is missing. That case is handled below.
             self._manifest.forget()
         storage = self._open()
-        if not identity.clustered:
-            self._found(storage)
-        elif not storage.is_empty:
+        if not storage.is_empty:
             assert self._recovered is not None, "it is opened"
             self._recovered_index = self._recovered.snapshot.index + len(self._recovered.entries)
-        elif join:
+        if not identity.clustered:
+            self._found(storage)
+        elif storage.is_empty and join:
             # The node lost entries that it may have acknowledged (rule 14), so it must be admitted again.
             _log.warn("{path} is empty: this node has lost its Raft log and rejoins its cluster", path=self._disk.path)
             identity.leave_cluster()
-        else:
+        elif storage.is_empty:
             raise _must_rejoin(f"belongs to cluster {identity.cluster_id}, and its log is gone")
 
     def _found(self, storage: RaftStorage) -> None:
@@ -547,10 +547,14 @@ class ControlPlane:
         # The earlier part of the log may describe a former member with this id.
         if own is None or self._reconciler is None or self._recovered_index is None or self.applied < self._recovered_index:
             return
-        if own.boot > identity.boot or (self.is_marked_in_sync and not self._reconciler.has_claimed_sync):
+        assert self.consensus is not None, "it has applied the state"
+        proposer = self.consensus.foreign_boot()
+        was_in_sync = self.is_marked_in_sync and not self._reconciler.has_claimed_sync
+        if own.boot > identity.boot or proposer >= identity.boot or was_in_sync:
+            used = max(own.boot, proposer)
             self._recovered_index = None
-            identity.skip_boots(own.boot)
-            self._failed(StorageError(_OLDER_FILES.format(boot=own.boot)))
+            identity.skip_boots(used)
+            self._failed(StorageError(_OLDER_FILES.format(boot=used)))
 
     def _remove_former_selves(self) -> None:
         """Request the removal of this node's former selves, and repeat that while any remain: a proposal may be lost."""
