@@ -116,7 +116,7 @@ class IAuthProvider(Interface):
             handshake: a `hypercache.net.auth.handshake.Handshake`.
 
         Returns:
-            An `IAuthentication`.
+            An `IAuthentication`, or a Deferred that fires with it. The method may also be ``async``.
 
         Raises:
             AuthenticationError: the peer is rejected. The text goes to the log; the peer receives only the code 0x0005.
@@ -152,7 +152,10 @@ class IAuthentication(Interface):
     )
 
     def verify(proof):  # noqa: N805
-        """Return whether the peer's 32-byte proof is valid. The comparison must take constant time."""
+        """Return whether the peer's 32-byte proof is valid. The comparison must take constant time.
+
+        Only True accepts the peer. The method may also return a Deferred, or be ``async``.
+        """
 
 
 class IFrameLayerFactory(Interface):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache._hook_results import finished
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.plugin_loader.async_commands import AsyncCommand
@@ -72,12 +73,12 @@ def _checked_blocks(blocks: Blocks) -> Blocks:
 
 
 def _hashable(group: Callable[[Sequence[bytes]], Hashable], request: Sequence[bytes]) -> Hashable:
-    hash(result := group(request))
+    hash(finished(result := group(request)))
     return result
 
 
 def _inspect_blocking(blocks: Blocks, request: Sequence[bytes]) -> None:
-    if blocks.seconds(request) is not None and blocks.group is not None:
+    if finished(blocks.seconds(request)) is not None and blocks.group is not None:
         _hashable(blocks.group, request)
 
 
@@ -90,7 +91,7 @@ def _may_lack_keys(command: Command) -> bool:
 def _valid_positions(command: Command, request: Sequence[bytes]) -> list[int]:
     if command.find_keys is None:
         return [i for i in key_positions(command, request) if 0 < i < len(request)]
-    positions = list(command.find_keys(request))
+    positions = list(finished(command.find_keys(request), may_yield=True))
     if not all(type(i) is int and 0 < i < len(request) for i in positions):
         raise IndexError("find_keys returned a position outside of the request")
     return positions
@@ -101,7 +102,7 @@ def _typed(name: str, function: Callable[[Sequence[bytes]], Any]) -> Callable[[S
     kind: Any = type(_FALLBACKS[name])
 
     def call(request: Sequence[bytes]) -> Any:
-        result = function(request) or kind()
+        result = finished(function(request), may_yield=kind is tuple) or kind()
         if kind is str and not isinstance(result, str):
             raise TypeError(f"{name} returned {describe(result)} instead of a string")
         return kind(result)
@@ -112,7 +113,7 @@ def _typed(name: str, function: Callable[[Sequence[bytes]], Any]) -> Callable[[S
 def _falling_back(function: Callable[..., Any], fallback: object) -> Callable[[Sequence[bytes]], Any]:
     def call(request: Sequence[bytes]) -> Any:
         try:
-            return function(request)
+            return finished(function(request))
         except FAILURES:
             return fallback
 

@@ -6,14 +6,16 @@
 from __future__ import annotations
 
 from functools import partial
+from inspect import iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
 import msgspec
-from twisted.internet.defer import CancelledError, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.errors import AuthenticationError, BackendError, WireError
+from hypercache._hook_results import finished, started
+from hypercache.errors import AuthenticationError, BackendError, ConfigurationError, WireError
 from hypercache.interfaces import IStorageBackend
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.plugin_loader.replies import FAILURES
@@ -51,6 +53,10 @@ def contained(plugins: Plugins, clock: IReactorTime) -> Plugins:
     )
 
 
+def _same(result: Any) -> Any:
+    return result
+
+
 class _Guard:
     """Reports the failures of one plug-in."""
 
@@ -64,22 +70,38 @@ class _Guard:
         self._log.error("{problem}", problem=problem, log_failure=failure or Failure())  # type: ignore[no-untyped-call]
         return problem
 
-    def falling_back(self, plugin: Any, method: str, fallback: object) -> Callable[..., Any]:
-        """Return a method that returns ``fallback`` instead of raising."""
+    def falling_back(self, plugin: Any, method: str, fallback: object, check: Callable[[Any], Any] = _same) -> Callable[..., Any]:
+        """Return a method that returns ``fallback`` if it raises, or if ``check`` refuses its result."""
 
         def call(*arguments: Any) -> Any:
             try:
-                return getattr(plugin, method)(*arguments)
+                return check(getattr(plugin, method)(*arguments))
             except FAILURES:
                 self.report(method)
                 return fallback
 
         return call
 
-    def refusing_link(self, plugin: Any, method: str, argument: object) -> Any:
+    def notifying(self, plugin: Any, method: str) -> Callable[..., Deferred[Any]]:
+        """Return a method whose result is not needed. It may be ``async``, and its failure is only logged."""
+
+        def call(*arguments: Any) -> Deferred[Any]:
+            result = maybeDeferred(lambda: getattr(plugin, method)(*arguments))
+            return result.addCallback(started).addErrback(partial(self.report, method))
+
+        return call
+
+    def created(self, method: str, result: object) -> Any:
+        """Return what a factory has created at start-up. Raises ConfigurationError if that is still to come."""
+        try:
+            return finished(result)
+        except TypeError as error:
+            raise ConfigurationError(f"{method} of the plug-in {self._name}: {error}") from None
+
+    def refusing_link(self, plugin: Any, method: str, argument: object, check: Callable[[Any], Any] = _same) -> Any:
         """Call a method during a handshake. Any exception becomes an AuthenticationError."""
         try:
-            return getattr(plugin, method)(argument)
+            return check(getattr(plugin, method)(argument))
         except AuthenticationError:
             raise
         except FAILURES:
@@ -115,7 +137,7 @@ def _policy(policy: Any, guard: _Guard) -> _Overridden:
 
 def _layer_factory(factory: Any, guard: _Guard) -> _Overridden:
     def layer(link: LinkView) -> _Overridden | None:
-        created = guard.refusing_link(factory, "layer", link)
+        created = guard.refusing_link(factory, "layer", link, finished)
         return None if created is None else _layer(created, link, guard)
 
     return _Overridden(factory, layer=layer)
@@ -130,7 +152,7 @@ def _layer(layer: Any, link: LinkView, guard: _Guard) -> _Overridden:
         if has_failed:
             return
         try:
-            getattr(layer, method)(frames)
+            started(getattr(layer, method)(frames))
         except FAILURES as error:
             if method == "receive" and isinstance(error, WireError):
                 raise
@@ -138,34 +160,43 @@ def _layer(layer: Any, link: LinkView, guard: _Guard) -> _Overridden:
             link.clock.callLater(0, link.fail, WireError(guard.report(method)))
 
     return _Overridden(
-        layer, send=partial(process, "send"), receive=partial(process, "receive"), close=guard.falling_back(layer, "close", None)
+        layer, send=partial(process, "send"), receive=partial(process, "receive"), close=guard.notifying(layer, "close")
     )
 
 
 def _provider_factory(factory: Any, guard: _Guard) -> _Overridden:
-    def authenticate(created: Any, handshake: Any) -> _Overridden:
-        authentication = guard.refusing_link(created, "authenticate", handshake)
+    # The handshake waits for the results of `authenticate` and `verify`, and checks them.
+    def guarded(authentication: Any) -> Any:
+        if iscoroutine(authentication) or isinstance(authentication, Deferred):
+            return authentication
         return _Overridden(authentication, verify=guard.falling_back(authentication, "verify", False))
 
     def provider(*arguments: Any) -> _Overridden:
-        created = factory.provider(*arguments)
-        return _Overridden(created, authenticate=partial(authenticate, created), key_id=guard.falling_back(created, "key_id", ""))
+        created = guard.created("provider", factory.provider(*arguments))
+        for flag in ("required", "proves"):
+            # Only an explicit False turns a check off.
+            if not (value := getattr(created, flag, True)) and value != 0:
+                raise ConfigurationError(f"{flag} of the plug-in {factory.name} must be True or False, not {value!r}")
+        if iscoroutinefunction(getattr(created, "key_id", None)):
+            raise ConfigurationError(f"key_id of the plug-in {factory.name} cannot be async")
+        return _Overridden(
+            created,
+            authenticate=partial(guard.refusing_link, created, "authenticate", check=guarded),
+            key_id=guard.falling_back(created, "key_id", "", finished),
+        )
 
     return _Overridden(factory, provider=provider)
 
 
 def _audit_observer(observer: Any, guard: _Guard) -> _Overridden:
-    def on_event(event: object) -> None:
-        maybeDeferred(observer.on_event, event).addErrback(partial(guard.report, "on_event"))
-
-    return _Overridden(observer, on_event=on_event)
+    return _Overridden(observer, on_event=guard.notifying(observer, "on_event"))
 
 
 def _loader_factory(factory: Any, guard: _Guard) -> _Overridden:
     def loader(*arguments: Any) -> Any:
-        created = factory.loader(*arguments)
+        created = guard.created("loader", factory.loader(*arguments))
         # `loader_named` reports a loader without the method.
-        return _Overridden(created, close=guard.falling_back(created, "close", None)) if hasattr(created, "close") else created
+        return _Overridden(created, close=guard.notifying(created, "close")) if hasattr(created, "close") else created
 
     return _Overridden(factory, loader=loader)
 
@@ -185,9 +216,9 @@ def _converter(converter: Any, guard: _Guard) -> _Overridden:
 
     def to_rdb(value: Any) -> tuple[int, list[Any]]:
         try:
-            encoding, items = converter.to_rdb(type_of(value).copy(value))
+            encoding, items = finished(converter.to_rdb(type_of(value).copy(value)), may_yield=True)
             # Only to report an invalid result as the plug-in's failure.
-            encode_module_value(converter.name, encoding, items := list(items))
+            encode_module_value(converter.name, encoding, items := list(finished(items, may_yield=True)))
         except FAILURES:
             raise ValueError(guard.report("to_rdb")) from None
         return encoding, items
@@ -197,11 +228,12 @@ def _converter(converter: Any, guard: _Guard) -> _Overridden:
 
 def _backend_factory(factory: Any, guard: _Guard) -> _Overridden:
     def backend(*arguments: Any) -> _Overridden:
-        created = factory.backend(*arguments)
+        created = guard.created("backend", factory.backend(*arguments))
 
         def call(method: str, *given: Any) -> Any:
             # A storage node handles failed Deferreds, but expects no exception.
-            return maybeDeferred(lambda: getattr(created, method)(*given)).addErrback(report, method)
+            result = maybeDeferred(lambda: getattr(created, method)(*given))
+            return result.addCallback(finished, may_yield=method == "scan").addErrback(report, method)
 
         return _Overridden(created, **{name: partial(call, name) for name in IStorageBackend.names() if name != "name"})
 

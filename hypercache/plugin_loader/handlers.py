@@ -9,6 +9,7 @@ from twisted.logger import Logger
 from zope.interface.exceptions import Invalid
 from zope.interface.verify import verifyObject
 
+from hypercache._hook_results import finished
 from hypercache.errors import PluginError
 from hypercache.interfaces import IMessageHandler
 from hypercache.plugin_loader.stores import RestrictedKeyspace
@@ -38,13 +39,15 @@ def plugin_handlers(plugins: Plugins, services: Services) -> list[Any]:
 
 def _checked_handlers(factory: Any, services: Services) -> list[Any]:
     keyspace: Any = RestrictedKeyspace(services.keyspace, factory.name)
-    handlers = list(factory.handlers(msgspec.structs.replace(services, keyspace=keyspace)))
+    handlers = list(finished(factory.handlers(msgspec.structs.replace(services, keyspace=keyspace)), may_yield=True))
     free = {cls.TYPE for cls in factory.messages}
     for handler in handlers:
         try:
             verifyObject(IMessageHandler, handler)
         except Invalid as error:
             raise PluginError(violation(IMessageHandler, error)) from None
+        if not handler.requires_auth and handler.requires_auth != 0:
+            raise PluginError(f"requires_auth must be True or False, not {handler.requires_auth!r}")
         if handler.message_type not in free:
             raise PluginError(f"the type {handler.message_type:#04x} is not one of its message types, or already has a handler")
         free.remove(handler.message_type)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from inspect import iscoroutine, isgenerator
+from inspect import isgenerator
 from typing import TYPE_CHECKING, Any
 
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hypercache._hook_results import started
 from hypercache.limits import REPORTS_SECONDS
 
 if TYPE_CHECKING:
@@ -49,7 +50,4 @@ class PluginCalls:
 
 def _call_method(target: Any, method: str, arguments: tuple[Any, ...], may_yield: bool) -> Any:
     result = getattr(target, method)(*arguments)
-    if result is not None and ((isgenerator(result) and not may_yield) or iscoroutine(result)):
-        result.close()
-        raise TypeError(f"{method} must be an ordinary function, without {'async' if may_yield else 'yield or async'}")
-    return result
+    return result if may_yield and isgenerator(result) else started(result)

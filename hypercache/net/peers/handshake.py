@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from math import isnan
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.logger import Logger
 
+from hypercache._hook_results import finished
 from hypercache.errors import AuthenticationError, LinkLostError, PassingError, PeerAbsentError
 from hypercache.net.auth.handshake import Handshake
 from hypercache.net.peers.lifecycle import LinkState
@@ -17,8 +21,12 @@ from hypercache.wire.messages import PROOF_BYTES, AuthProof, AuthResult, Generic
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.python.failure import Failure
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire import Message
+
+_log = Logger()
 
 HANDSHAKE_TYPES: Final = frozenset((Hello.TYPE, HelloReply.TYPE, AuthProof.TYPE, AuthResult.TYPE))
 
@@ -69,6 +77,7 @@ class Negotiation:
         "_hello_frame",
         "_link",
         "_outcome",
+        "_pending",
         "_policy",
         "_rejection",
         "_reply",
@@ -86,6 +95,7 @@ class Negotiation:
         # Why the peer will be rejected once it has sent its proof.
         self._rejection: str | None = None
         self._outcome: Deferred[None] | None = None
+        self._pending: Deferred[Any] | None = None  # the provider's call that the handshake waits for
 
     @property
     def greeting(self) -> Hello | HelloReply | None:
@@ -139,7 +149,9 @@ class Negotiation:
 
     def expired(self) -> None:
         """Fail the handshake because the current state timed out."""
-        if self._link.state is LinkState.AUTHENTICATING:
+        if self._pending is not None:
+            self.fail(AuthenticationError("the auth provider did not answer in time"))
+        elif self._link.state is LinkState.AUTHENTICATING:
             self.fail(AuthenticationError("it did not authenticate in time"))
         elif self._link.dialled and self._outcome is not None:
             self.fail(HelloUnsupportedError("it did not answer Hello"))
@@ -157,6 +169,10 @@ class Negotiation:
 
     def lost(self, reason: str) -> None:
         """Fail the handshake because the connection was lost."""
+        if self._pending is not None:
+            # A plug-in's canceller must not interrupt the release of the link.
+            with suppress(Exception):
+                self._pending.cancel()
         if self._reply is None:
             self._fire_outcome(HelloUnsupportedError(f"it closed the connection at Hello: {reason}"))
         else:
@@ -175,23 +191,25 @@ class Negotiation:
         if refusal is not None:
             self.fail(LinkLostError(refusal))
             return
-        try:
-            self._authentication = policy.provider.authenticate(self._handshake())
-        except AuthenticationError as error:
-            self._rejection = str(error)
-        if policy.provider.proves:
-            link.machine.challenge()
+        self._ask(policy.provider.authenticate, self._handshake(), self._take_authentication, self._challenge)
+
+    def _challenge(self) -> None:
+        if self._policy.provider.proves:
+            self._link.machine.challenge()
         elif self._rejection is not None:
             self._refuse(self._rejection, GenericError(ErrorCode.NOT_AUTHORIZED, 0, "not authorized"))
         else:
             self._complete()
 
     def _on_auth_proof(self, proof: AuthProof) -> None:
-        rejection = self._rejection
-        if rejection is None and not self._authentication.verify(proof.proof):
-            rejection = "its proof is wrong: another key, or the greeting was altered in transit"
-        if rejection is not None:
-            self._refuse(rejection, AuthResult(Status.ERROR, ErrorCode.NOT_AUTHORIZED, bytes(PROOF_BYTES)))
+        if self._rejection is None:
+            self._verify(proof.proof, self._send_result)
+        else:
+            self._send_result()
+
+    def _send_result(self) -> None:
+        if self._rejection is not None:
+            self._refuse(self._rejection, AuthResult(Status.ERROR, ErrorCode.NOT_AUTHORIZED, bytes(PROOF_BYTES)))
             return
         self._link.send_frame(AuthResult(Status.SUCCESS, 0, self._authentication.proof).encode_frame(), AuthResult.TYPE)
         self._complete()
@@ -217,27 +235,73 @@ class Negotiation:
         if refusal is not None:
             self.fail(LinkLostError(refusal))
             return
-        provider = policy.provider
-        try:
-            self._authentication = provider.authenticate(self._handshake())
-        except AuthenticationError as error:
-            self.fail(error)
-            return
-        if not provider.proves:
-            self._complete()
-            return
-        link.send_frame(AuthProof(self._authentication.proof).encode_frame(), AuthProof.TYPE)
-        link.machine.challenge()
+        self._ask(policy.provider.authenticate, self._handshake(), self._take_authentication, self._send_proof)
+
+    def _send_proof(self) -> None:
+        if self._rejection is None and self._policy.provider.proves:
+            self._link.send_frame(AuthProof(self._authentication.proof).encode_frame(), AuthProof.TYPE)
+            self._link.machine.challenge()
+        else:
+            self._conclude()
 
     def _on_auth_result(self, result: AuthResult) -> None:
         if result.status != Status.SUCCESS:
             self.fail(AuthenticationError("the peer refuses this node's proof: another key, or one that is not valid there"))
-        elif not self._authentication.verify(result.proof):
-            self.fail(AuthenticationError("the listener's proof is wrong: it does not hold the key"))
         else:
+            self._verify(result.proof, self._conclude)
+
+    def _conclude(self) -> None:
+        if self._rejection is None:
             self._complete()
+        else:
+            self.fail(AuthenticationError(self._rejection))
 
     # Both sides
+
+    def _ask(self, method: Callable[[Any], Any], argument: object, take: Callable[[Any], None], then: Callable[[], None]) -> None:
+        """Call the provider, wait for its result, pass that to ``take``, and continue. An exception sets `_rejection`."""
+        link = self._link
+        answers: list[None] = []
+        call = maybeDeferred(method, argument).addCallback(finished).addCallback(take).addErrback(self._take_failure)
+        call.addCallback(answers.append)
+        if answers:
+            then()
+            return
+
+        def resume(_: None) -> None:
+            self._pending = None
+            if not link.ended:
+                then()
+                link.release_input()
+
+        def cut(failure: Failure) -> None:
+            _log.failure("the handshake with {address} failed", failure, address=link.address)
+            link.cut("its handshake failed")
+
+        link.hold_input()
+        self._pending = call.addCallback(resume).addErrback(cut)
+
+    def _verify(self, proof: bytes, then: Callable[[], None]) -> None:
+        self._ask(self._authentication.verify, proof, self._take_verdict, then)
+
+    def _take_authentication(self, authentication: Any) -> None:
+        keys = authentication.keys
+        if isnan(authentication.expires) or not (keys is None or len(keys) == 2):
+            raise TypeError("an IAuthentication needs a time in expires, and None or two keys in keys")
+        self._authentication = authentication
+
+    def _take_verdict(self, is_valid: object) -> None:
+        if is_valid not in (True, False, None):
+            raise TypeError(f"verify must return True or False, and not a {type(is_valid).__name__}")
+        if is_valid:
+            return
+        if self._link.dialled:
+            raise AuthenticationError("the listener's proof is wrong: it does not hold the key")
+        raise AuthenticationError("its proof is wrong: another key, or the greeting was altered in transit")
+
+    def _take_failure(self, failure: Failure) -> None:
+        error = failure.value
+        self._rejection = str(error) if isinstance(error, AuthenticationError) else f"the auth provider has failed: {error!r}"
 
     def _handshake(self) -> Handshake:
         transport = self._link.transport

@@ -127,6 +127,7 @@ class PeerLink(SendingLink):
         self._close_when_idle = False
         self._deadline = inf
         self._first_read = True
+        self._held_input: bytearray | None = None  # see `hold_input`
         self.reading = True
         self.reads_when_backlogged = False
         self._pauses = self.held_count = 0
@@ -383,6 +384,9 @@ class PeerLink(SendingLink):
         """Decode and dispatch bytes in Python, then send all responses in one write."""
         if self.ended:
             return
+        if self._held_input is not None:
+            self._held_input += data
+            return
         factory = self.factory
         self.exchanges.now = factory.clock.seconds()
         self.note_traffic(self.exchanges.now)
@@ -413,6 +417,18 @@ class PeerLink(SendingLink):
         self._end_read()
         if decoder.pending_bytes or self._partial_frame.held:
             self.note_unfinished(decoder.pending_bytes, decoder.awaited_bytes, progress=bool(decoded))
+
+    def hold_input(self) -> None:
+        """Decode nothing after the current handshake message until `release_input`."""
+        self._held_input = bytearray(self.decoder.take_buffered())
+        self.pause_reading()
+
+    def release_input(self) -> None:
+        """Handle the input since `hold_input`."""
+        held, self._held_input = self._held_input, None
+        self.resume_reading()
+        if held:
+            self.dataReceived(bytes(held))
 
     def receive_frames(self, frames: list[Any]) -> None:
         """Like `receive`, for frames that have passed through the layers: the core declined them, or a layer delayed them."""
