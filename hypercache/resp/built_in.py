@@ -48,6 +48,7 @@ _COMMAND_MODULES: Final = (
     "lua.eval",
     "lua.functions",
     "execution.run_as",
+    "execution._dry_runs",
     "execution.batch",
     "execution.remote_blocking",
     "pubsub.commands",

@@ -16,6 +16,7 @@ from hypercache.replication.quorum.guard import bounded
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.refusing_log import RefusingLog
+from hypercache.resp.metadata.traits import NEEDS_PRIMARY
 from hypercache.resp.placement import (
     CROSS_SLOT,
     cross_slot_error,
@@ -607,7 +608,7 @@ class Router:
 
     def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
         """Return whether a READONLY client may run this command on the local replica."""
-        if "readonly" not in entry.flags or store.level == QUORUM:
+        if "readonly" not in entry.flags or NEEDS_PRIMARY in entry.traits or store.level == QUORUM:
             return False
         slots = self._consistent_slots(store)
         return slots is not None and bool(slots[slot])

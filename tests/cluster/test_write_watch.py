@@ -1,6 +1,7 @@
-"""While an import watches, the first write of another client to a database changes ``import-watch`` on all members."""
+"""While an import watches, the first change by another client of a database changes ``import-watch`` on all members."""
 
 import random
+import shlex
 
 import pytest
 
@@ -24,9 +25,10 @@ def states(cluster):
 
 
 def send(cluster, client, line):
-    commands = [each.split() for each in line.split("; ")]
+    commands = [shlex.split(each) for each in line.split("; ")]
     replies = client.send_all(*commands)
     cluster.wait(lambda: len(replies) == len(commands))
+    return replies
 
 
 WRITES = (
@@ -37,7 +39,7 @@ WRITES = (
     "MULTI; INCR a; EXEC",
     "SELECT own; MULTI; SELECT 0; INCR a; EXEC",
     "MULTI; INCR a; SELECT own; EXEC",
-    "EVAL return 1 a",
+    "EVAL redis.call([[incr]],KEYS[1]) 1 a",
     "FLUSHDB",
     "SELECT own; FLUSHALL",
     "SELECT own; SWAPDB 0 2",
@@ -76,13 +78,100 @@ def test_write_that_was_sent_before_the_watch_counts(is_proxy):
     watch(cluster)
     client.ask("EXEC")
     assert states(cluster) == {b"written"}
-    for line, state in (("XREAD BLOCK 1000 STREAMS stream $", b"yes"), ("BLPOP queue 0", b"written")):
-        assert cluster.ask(1, "CONFIG", "SET", "import-watch", "no") == b"OK"
-        client.send(*line.split())
-        cluster.run(0.1)
+
+
+DATA = (
+    "FLUSHDB; SET {k}text 1; RPUSH {k}list 2 1; SADD {k}set a; HSET {k}hash a 1; ZADD {k}zset 1 a; PFADD {k}count a; "
+    "XGROUP CREATE {k}stream group $ MKSTREAM; XGROUP CREATECONSUMER {k}stream group worker; "
+    "SADD {k}large " + " ".join(f"member:{number}" for number in range(1000))
+)
+UNCHANGING = (
+    "DEL nothing; UNLINK a b c d; GETDEL a; EXPIRE a 1; PERSIST {k}text; GETEX {k}text; RENAME {k}a {k}b; SET a 1 XX",
+    "SET {k}text 2 NX GET; SETNX {k}text 2; MSETNX {k}text 2 {k}a 1; INCR {k}list; SET a 1 WRONG; BITFIELD {k}text GET u8 0",
+    "LPOP a; LPUSHX a 1; LREM {k}list 0 a; LTRIM {k}list 0 -1; RPOPLPUSH {k}a {k}list; SORT {k}list; BRPOP {k}a {k}b 0.05",
+    "SADD {k}set a; SREM {k}large a; HDEL {k}hash b; HSETNX {k}hash a 2; ZADD {k}zset 1 a; ZREMRANGEBYSCORE {k}zset 5 6",
+    "PFADD {k}count a; SINTERSTORE {k}a {k}b; BZPOPMIN a 0.05",
+    "XREADGROUP GROUP group worker BLOCK 50 STREAMS {k}stream >; XACK {k}stream group 1-1; XGROUP CREATE {k}stream group $",
+    "XAUTOCLAIM {k}stream group worker 0 0; XTRIM {k}stream MAXLEN 5",
+    "EVAL 'return 1' 0; SCRIPT LOAD 'return 1'; EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 a; EVALSHA " + "0" * 40 + " 0",
+    "EVAL 'return {redis.call([[get]], KEYS[1]), redis.call([[del]], KEYS[2])}' 2 {k}text {k}a",
+    "WATCH {k}a; MULTI; DEL {k}a; PING; EVAL 'return 1' 0; GET {k}text; EXEC; MULTI; SET a 1; NOSUCH; EXEC",
+    "AUTH limited any; DEL {k}a; EVAL 'return redis.pcall([[get]], [[a]])' 1 {k}a",
+)
+UNCHANGING_IF_ASYNC = ("MOVE a 2; SORT {k}list BY weight*; MULTI; DBSIZE; SELECT 2; DEL a; EXEC; DBSIZE",)
+CHANGING = (
+    "DEL a b {k}text",
+    "SET {k}text 1",
+    "EXPIRE {k}text 100",
+    "BRPOP {k}list 0",
+    "SREM {k}large member:1",
+    "LTRIM {k}list 0 0",
+    "XREADGROUP GROUP group new STREAMS {k}stream >",
+    "EVAL 'redis.pcall([[incr]], KEYS[1]) return redis.pcall([[get]], KEYS[1])' 1 {k}text",
+    "MULTI; DEL {k}a; INCR {k}text; EXEC",
+)
+
+
+def target(kind):
+    """Return a cluster, and the member of the application."""
+    cluster = SimulatedCluster(1 if kind == "single" else 3, *["cluster.sharding=on"] * (kind == "sharded"))
+    if level := next((each for each in ("raft", "quorum") if each in kind), ""):
+        send(cluster, cluster.client(1), f"HYPERCACHE.STORE CREATE jobs LEVEL {level}; HYPERCACHE.STORE MAP 0 jobs")
+        cluster.run(1.0)
+    return cluster, cluster.add_proxy() if "proxy" in kind else cluster.running()[-1]
+
+
+TARGETS = ("single", "sharded", "proxy", "quorum", "raft", "proxy of raft")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", TARGETS)
+def test_only_changes_count_and_all_replies_are_as_without_an_import(kind):
+    cluster, entry = target(kind)
+    assert cluster.ask(1, "ACL", "SETUSER", "limited", "on", "nopass", "~{k}*", "+@all") == b"OK"
+    for line in (*UNCHANGING, *CHANGING, *UNCHANGING_IF_ASYNC * (kind in ("single", "proxy"))):
+        replies = []
+        for state in ("no", "yes"):
+            send(cluster, cluster.client(1), f"CONFIG SET import-watch no; {DATA}; CONFIG SET import-watch {state}")
+            replies.append(repr(send(cluster, cluster.client(entry), line)))
+        assert (replies[1], states(cluster)) == (replies[0], {b"written" if line in CHANGING else b"yes"}), line
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_earlier", [False, True])
+@pytest.mark.parametrize("kind", TARGETS)
+def test_blocked_worker_counts_once_it_pops(kind, is_earlier):
+    cluster, entry = target(kind)
+    worker, importer = cluster.client(entry), cluster.client(1)
+    if not is_earlier:
         watch(cluster)
-        assert states(cluster) == {state}
-        cluster.run(2.0)
+    popped = worker.send_all(("BRPOP", "queue", 0))
+    cluster.run(0.1)
+    watch(cluster)
+    send(cluster, importer, "CLIENT SETNAME hypercache-import-1; RPUSH other job")
+    assert states(cluster) == {b"yes"}
+    importer.send("RPUSH", "queue", "first", "second")
+    cluster.wait(lambda: popped)
+    assert (popped, states(cluster), importer.is_closed) == ([[b"queue", b"second"]], {b"written"}, True)
+    assert cluster.ask(1, "LRANGE", "queue", 0, -1) == [b"first"]
+
+
+@pytest.mark.parametrize(("command", "state"), [("del", b"yes"), ("incr", b"written")])
+def test_script_publishes_once(command, state):
+    cluster = SimulatedCluster(1)
+    published = []
+    cluster.node(1).clients.server.channels.publish = lambda *message: published.append(message) or 0
+    watch(cluster)
+    cluster.ask(1, "EVAL", f"redis.call('publish', 'news', 'text') redis.call('{command}', 'a')", 0)
+    assert (len(published), states(cluster)) == (1, {state})
+
+
+@pytest.mark.medium
+def test_write_counts_if_its_primary_has_no_dry_runs(monkeypatch):
+    monkeypatch.setattr("hypercache.routing.command_handler._is_forwardable", lambda entry: entry.name != "hypercache.dryrun")
+    cluster, entry = target("proxy")
+    watch(cluster)
+    assert (cluster.client(entry).ask("INCR", "a"), states(cluster)) == (1, {b"written"})
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.medium) for each in range(1, 4))])

@@ -38,7 +38,8 @@ EXPECTED = {
     "WAITS": "wait waitaof",
     "ASKS_REMOTE": " ".join(f"hypercache.remote|{name}" for name in ("add", "status", "count", "promote", "resume", "remove")),
     "SEES_QUEUES": "exists type hypercache.batch",
-    "MAY_PUBLISH": "spublish hypercache.batch",
+    "MAY_PUBLISH": "spublish hypercache.batch hypercache.dryrun",
+    "NEEDS_PRIMARY": "hypercache.dryrun",
     "IGNORES_VALUE": (
         "del exists expire expireat expiretime persist pexpire pexpireat pexpiretime pttl rename renamenx touch ttl type unlink"
     ),

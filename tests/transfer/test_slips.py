@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -65,6 +66,25 @@ def test_running_import_stops_when_the_application_is_switched(source, port, eve
         with pytest.raises(TransferError, match=r"another client has written.* keeps its 502 keys, and the source had 2"):
             follow()
     assert_writes_are_kept(port)
+
+
+def test_commands_that_change_nothing_do_not_stop_an_import(source, port):
+    with Connection(Server(f"127.0.0.1:{port}")) as worker:
+        worker.send(b"BRPOP queue 0\r\n")
+        wait_until(lambda: b"blocked_clients:1" in run(port, "INFO clients"))
+        with importing(source, port) as follow:
+            run(port, "BRPOP other 0.01", "DEL nothing", "EVAL return(1) 0", "EVAL redis.call('del','a') 0", "JSON.DEL a")
+            run(source, "INCR counter")
+            follow()
+    assert run(port, "GET counter") == b"11"
+
+
+@pytest.mark.parametrize("write", ["BRPOP list 0", "JSON.SET a $ 1", "EVAL redis.call('del','list') 0", "MOVE list 1"])
+def test_any_kind_of_change_stops_an_import(source, port, write):
+    with importing(source, port) as follow:
+        run(port, write)
+        with pytest.raises(TransferError, match="another client has written"):
+            follow()
 
 
 @pytest.mark.parametrize("event", [MISSED_BACKLOG, ("FLUSHALL",)], ids=lambda each: each[0])
@@ -330,6 +350,18 @@ def test_file_is_not_replaced_by_that_of_an_emptied_cluster(start_node, tmp_path
         assert path.read_bytes() == older
         result = hypercache(port, command, path, "--replace")
     assert result["keys"] == after
+
+
+@pytest.mark.parametrize("command", [("backup",), ("export", "--for", "valkey-9.0")], ids=lambda each: each[0])
+def test_expired_keys_do_not_keep_a_file_from_being_replaced(start_node, tmp_path, monkeypatch, command):
+    port, path = start_node().resp_port, tmp_path / "file"
+    run(port, "SET text 1", "JSON.SET json $ 1", "RPUSH list a", "XADD stream * a 1", "HSET hash a 1")
+    run(port, *(f"EXPIRE {key} 3600" for key in ("text", "json", "list", "stream")), "HEXPIRE hash 3600 FIELDS 1 a")
+    hypercache(port, *command, path)
+    run(port, "FLUSHALL")
+    assert "may be the only copy" in hypercache(port, *command, path, status=1)
+    monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9 + 3601)
+    assert hypercache(port, *command, path)["keys"] == 0
 
 
 # REPLICAOF

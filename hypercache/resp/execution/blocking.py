@@ -28,6 +28,7 @@ from hypercache.resp.execution._limits import (
     BLOCKED_SLICE_COUNT,
     BLOCKED_SLICE_SECONDS,
 )
+from hypercache.resp.execution._watched_writes import submit_watched
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.execution.read_only import writes_selected_store
@@ -172,7 +173,7 @@ class WaitQueues:
             client.since, client.number = order
             self._join(client, started_at)
 
-        submit(session, request, on_reply)
+        submit_watched(session, entry, request, on_reply)
 
     def _join(self, client: BlockedClient, started_at: int) -> None:
         """Add a client to its queues. ``started_at`` is the count of changes before its first attempt."""
@@ -558,7 +559,7 @@ class WaitQueues:
                 if client.session.tracking is not None:
                     # The invalidations of earlier writes precede the reply.
                     self._server.trackers.settle()
-                submit(client.session, client.request, partial(self._tried, client))
+                submit_watched(client.session, client.entry, client.request, partial(self._tried, client))
             if client not in lane.serving or not lane.waiting:
                 return
             if runs_now:

@@ -30,9 +30,10 @@ _KEY_READS: Final = frozenset(
 """The methods of a store that take a key and change nothing that the log replicates."""
 
 _STORE_FACTS: Final = frozenset(
-    ("awaited", "importing", "level", "log", "maxmemory", "name", "policy", "ttl_ms", "used_bytes", "write_refusal")
+    ("awaited", "guard", "importing", "level", "log", "maxmemory", "name", "policy", "ttl_ms", "used_bytes", "write_refusal")
 )
 _UNAVAILABLE: Final = "ERR a plug-in command cannot use store.{} while it writes to a store of level raft"
+UNAVAILABLE_REPLY_START: Final = b"-" + _UNAVAILABLE.partition("{")[0].encode()
 
 
 class EffectRecorder:

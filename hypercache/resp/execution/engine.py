@@ -407,7 +407,7 @@ class Engine(Executor):
         return self._may_do_all and admission.throttle is None and not admission.write_watch.is_on
 
     def _await_switch(self) -> None:
-        """Let the first stalled command wait for what `_switch_for` has found. It then runs from the start."""
+        """Let the first stalled command wait for what `_switch_for` has found. Without a reply, it then runs from the start."""
         start, self._switch = self._switch, None
         entry = self._table.resolve(self.stalled_requests[0])
         assert start is not None
@@ -416,11 +416,11 @@ class Engine(Executor):
         self._session.held_requests = self.stalled_requests
         self._shown = self.stalled_requests[0] if self._session.server.monitor.is_observed else None
 
-        def resume(failure: str | None) -> None:
+        def resume(outcome: list[bytes] | str | None) -> None:
             self._session.held_requests = ()
-            if failure is not None and RUNS_TRANSACTION in entry.traits:
+            if outcome is not None and RUNS_TRANSACTION in entry.traits:
                 self._session.transaction, self._session.watched = None, {}
-            self._on_replies(run, failure)
+            self._on_replies(run, outcome)
 
         start(resume)
 

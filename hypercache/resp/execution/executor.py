@@ -8,6 +8,7 @@ from typing import Final
 
 from hypercache.resp.acl._audit import DENIED
 from hypercache.resp.commands.server.transactions import name_after_select, selected_store
+from hypercache.resp.execution._watched_writes import watch_delay
 from hypercache.resp.execution.call import INTERNAL_ERROR, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.failover import closes_connection, may_block
 from hypercache.resp.execution.internal_request import call_here
@@ -33,6 +34,9 @@ _ECHOED_ARGUMENTS_BYTES: Final = 128
 _INTERNAL_ERROR_START: Final = INTERNAL_ERROR[:-2]
 _HTTP: Final = (b"POST", b"HOST:")
 """Lines of an HTTP request, in which a web page could smuggle commands. As in Redis, they close the connection."""
+
+_Wait = Callable[[Callable[[list[bytes] | str | None], None]], None]
+"""Starts a command's wait, which ends with its reply in a list, with an error text, or with None to run the command."""
 
 
 class Executor:
@@ -71,8 +75,8 @@ class Executor:
         self._replies: list[bytes] = []
         # The next command, if it must go to a Raft log or the router.
         self._head: Command | None = None
-        # Starts the wait of the next command, if it is throttled, stops an import, or needs unsharding or subscriber counts.
-        self._switch: Callable[[Callable[[str | None], None]], None] | None = None
+        # Starts the wait of the next command, if it is throttled, may stop an import, or needs unsharding or subscriber counts.
+        self._switch: _Wait | None = None
         # Mask of the selected store's slots that run locally; None if all do.
         self._owned: Sequence[int] | None = None
 
@@ -161,11 +165,9 @@ class Executor:
             waiting.serve()
         return reply
 
-    def _switch_for(self, entry: Command, request: list[bytes]) -> Callable[[Callable[[str | None], None]], None] | None:
+    def _switch_for(self, entry: Command, request: list[bytes]) -> _Wait | None:
         """Return the function that starts a command's wait (see `_switch`); None if it may run."""
         throttle, watch = self._session.server.admission.throttle, self._session.server.admission.write_watch
-        if watch.is_on and (start := watch.delay(self._session, entry)) is not None:
-            return start
         if throttle is not None and (start := throttle.delay(self._session, entry, request)) is not None:
             return start
         script_delay = self._session.server.admission.script_delay
@@ -174,7 +176,9 @@ class Executor:
         auto, channels = self._session.server.auto_sharding, self._session.server.channels
         if channels.has_stale_counts and counts_subscribers(entry):
             return lambda resume: channels.remote.refresh_counts(partial(resume, None))
-        return None if auto is None or not entry.may_span else auto.delay(self._session, entry, request)
+        if auto is not None and entry.may_span and (start := auto.delay(self._session, entry, request)) is not None:
+            return start
+        return watch_delay(self._session, entry, request) if watch.is_on else None
 
     def _run_later(
         self, entry: Command, request: list[bytes]
@@ -367,9 +371,7 @@ class Executor:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""
         if self._session.store.log is not None and (entry.runs_script or IS_BATCH in entry.traits):
             return True
-        watch = self._session.server.admission.write_watch
-        # Checking the watch through `_switch_for` would stop the import, although the command may not run.
-        if (watch.is_on and watch.delays(self._session, entry)) or self._switch_for(entry, request) is not None:
+        if self._switch_for(entry, request) is not None:
             return True
         if entry.is_async:
             # Only keys are routed. On a Raft store it waits for the read barrier itself, and its writes are commands of their own.

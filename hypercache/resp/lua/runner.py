@@ -36,6 +36,7 @@ from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
     from hypercache.resp.context import ServerContext
+    from hypercache.resp.lua._dry_run import DryRun
     from hypercache.scripting.runtime import Runtime
 
 Answer = int | bytes | bool | None | tuple[bytes, bytes]
@@ -96,6 +97,7 @@ class Scripting:
         self.scripts = ScriptCache(self._new_runtime)
         self.functions = FunctionCache(self._new_runtime, self._begin_loading)
         self.key_locks = KeyLocks()  # key locks for scripts on Raft stores
+        self.dry_run: DryRun | None = None  # runs the commands of the current script, if that must change nothing
         self.busy_after = BUSY_SECONDS  # seconds until other clients get BUSY errors; 0 for never
         self.allows_noscript = False  # allow ``noscript`` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)
         self._warned = False
@@ -145,7 +147,7 @@ class Scripting:
         ``request`` is ``name script numkeys key … argument …`` with a validated ``numkeys``. Returns None if the reply is deferred
         through `Session.later`. Raises CommandError if the script may not run.
         """
-        if session.store.log is not None and session.draft is None:
+        if session.store.log is not None and session.draft is None and self.dry_run is None:
 
             def draft(done: Callable[[bytes], None]) -> None:
                 def work(own: Session) -> bytes:
@@ -239,7 +241,9 @@ class Scripting:
 
     def _owned(self, session: Session) -> Sequence[int] | None:
         router = self._server.router
-        return None if router is None or session.draft is not None else router.owned(session.store)
+        if router is None or session.draft is not None or (self.dry_run is not None and session.store.log is not None):
+            return None
+        return router.owned(session.store)
 
     def _new_run(
         self,
@@ -342,7 +346,7 @@ class Scripting:
         elif entry.everywhere and run.owned is not None and not entry.is_async:
             reply = _run_on_own_slots(session, entry, request)
         else:
-            reply = call(session, entry, request)
+            reply = call(session, entry, request) if self.dry_run is None else self.dry_run.call(session, entry, request)
             if entry.touches_session and not self._may_use(run, session):
                 return _OTHER_STORE, b"refused"
         entry.durations.record(server.monitor.took_ns)
@@ -475,7 +479,7 @@ class Scripting:
         run = self.running
         if run is not None:
             self._server.scheduler.maybe_yield()
-            return run.abort_error
+            return _STALE if self.dry_run is not None and self.dry_run.may_change else run.abort_error
         return _SLOW_LOAD if self.seconds() > self._loading_until else None
 
     def setresp(self, protocol: int) -> None:

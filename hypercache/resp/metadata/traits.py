@@ -45,6 +45,9 @@ NO_MULTI: Final = Trait("no_multi")
 RUNS_TRANSACTION: Final = Trait("runs_transaction")
 """Runs the queued commands. If it is refused, they are discarded."""
 
+NEEDS_PRIMARY: Final = Trait("needs_primary")
+"""It is a read that no replica serves, even after READONLY."""
+
 IS_BATCH: Final = Trait("is_batch")
 """Carries the commands of a transaction to another node or into a Raft log."""
 

@@ -1,4 +1,4 @@
-"""Stops an import at the first write of another client (docs/internals/import.md, "Other writers")."""
+"""Stops an import at the first change by another client (docs/internals/import.md, "Other writers")."""
 
 from __future__ import annotations
 
@@ -58,11 +58,6 @@ class WriteWatch:
         self._turn(is_on=self.state != OFF)
         if self.state == WRITTEN:
             self._stop_importers()
-        elif self.state == WATCHING:
-            # A blocked command writes when the import serves it.
-            for session in [each.session for each in self._server.clients if each.session.blocked is not None]:
-                if (entry := self._server.table.find(session.last_command.encode())) is not None:
-                    self.delay(session, entry)
 
     def covers(self, session: Session) -> bool:
         """Return whether a session's commands must pass `delays`, which the compiled core does not call."""
@@ -73,7 +68,7 @@ class WriteWatch:
         if not _is_other_client(session):
             return False
         is_numbered = bool(session.keyspace.numbers_of(session.store.name))
-        if RUNS_TRANSACTION not in entry.traits or session.transaction is None:
+        if RUNS_TRANSACTION not in entry.traits or session.transaction is None or session.transaction.broken:
             return _writes_database(entry, is_numbered=is_numbered)
         for each, request in session.transaction.queued:
             if SELECTS_STORE in each.traits:
@@ -83,12 +78,18 @@ class WriteWatch:
                 return True
         return False
 
-    def delay(self, session: Session, entry: Command) -> Callable[[Callable[[str | None], None]], None] | None:
-        """Stop the import if a command `delays`. Return the function that starts the command's wait; None if it may run."""
-        if not self.delays(session, entry):
-            return None
-        self.notice(f"client {session.address} ({entry.name})")
-        return self._after_barrier if self.is_on else None
+    def stop_import(self, writer: str, done: Callable[[], None]) -> None:
+        """Like `notice`, and call ``done`` once no command of the import can run any more."""
+        self.notice(writer)
+        if self.is_on:
+            self._after_barrier(done)
+        else:
+            done()
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        """Call back in the next iteration. The wait of a command must not end while it is being started."""
+        assert self._clock is not None, "only a running member has an import"
+        self._clock.callLater(0, callback)
 
     def notice_store(self, name: str, writer: str) -> None:
         """Like `notice`, for a write to a store, which may not be a database."""
@@ -113,18 +114,18 @@ class WriteWatch:
         for client in [each for each in self._server.clients if each.session.name.startswith(_IMPORTER_PREFIX)]:
             self._importers.append(client.session)
             client.finish()
-        self._after_barrier(lambda _: None)
+        self._after_barrier(lambda: None)
 
-    def _after_barrier(self, resume: Callable[[str | None], None]) -> None:
+    def _after_barrier(self, resume: Callable[[], None]) -> None:
         barrier, announced = self._server.cluster.barrier, partial(self._on_announced, resume)
         if barrier is None or not barrier.has_peers:
             announced()
         else:
             self.after_importers(partial(barrier.wait_for_importers, announced))
 
-    def _on_announced(self, resume: Callable[[str | None], None]) -> None:
+    def _on_announced(self, resume: Callable[[], None]) -> None:
         self._turn(is_on=self.state == WATCHING)
-        resume(None)
+        resume()
 
     def _turn(self, *, is_on: bool) -> None:
         if is_on != self.is_on:

@@ -15,11 +15,13 @@ from hypercache.errors import CommandError
 from hypercache.levels import ASYNC
 from hypercache.limits import request_size
 from hypercache.resp._limits import TRANSACTION_MAX_BYTES
+from hypercache.resp.execution._dry_runs import try_batch
 from hypercache.resp.execution.atomicity import selected_by
 from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_primary_of, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.lua._dry_run import MAY_CHANGE
 from hypercache.resp.metadata.traits import RUNS_IN_MULTI, RUNS_TRANSACTION, SELECTS_STORE, SKIP_SLOWLOG
 from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
@@ -297,18 +299,29 @@ def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> N
             raise CommandError(refusal)
 
 
+def try_transaction(session: Session, done: Callable[[bytes], None]) -> None:
+    """Give the queued commands a dry run (`hypercache.resp.execution._dry_runs.try_batch`). The transaction stays queued."""
+    assert session.transaction is not None
+    if any(store is not session.store for store, _ in session.watched):
+        done(MAY_CHANGE)
+    else:
+        _run_as_batch(session, session.transaction.queued, session.watched, done, is_dry=True)
+
+
 def _run_as_batch(
     session: Session,
     queued: Sequence[tuple[Command, list[bytes]]],
     watched: dict[tuple[StoreLike, bytes], bytes],
     done: Callable[[bytes], None],
+    *,
+    is_dry: bool = False,
 ) -> None:
     """Run the data commands as one batch, then the remaining commands locally."""
     # For each command: None if it runs locally, "" if it is in the batch, or its ACL error.
     refusals: list[str | None] = []
     selected = session.store.name
     for entry, request in queued:
-        is_local = entry.touches_session and not is_batchable(session, entry)
+        is_local = entry.touches_session and not (SELECTS_STORE in entry.traits if is_dry else is_batchable(session, entry))
         refusals.append(None if is_local else _acl_error(session, entry, request, selected))
         if SELECTS_STORE in entry.traits and not refusals[-1]:
             selected = name_after_select(session, request[1])
@@ -328,8 +341,11 @@ def _run_as_batch(
 
         done(array([reply_to(*each, refusal) for each, refusal in zip(queued, refusals, strict=True)]))
 
+    here = {key: mark for (store, key), mark in watched.items() if store is session.store}
+    if is_dry:
+        try_batch(session, here, sent, on_reply)
+        return
     for entry, _ in sent:
         entry.calls += 1
-    here = {key: mark for (store, key), mark in watched.items() if store is session.store}
     elsewhere = [(store, key, mark) for (store, key), mark in watched.items() if store is not session.store]
     run_batch(session, here, sent, on_reply, elsewhere)
