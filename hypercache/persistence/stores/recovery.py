@@ -16,6 +16,7 @@ from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
+from hypercache.persistence.stores._high_water_mark import NO_FILES
 from hypercache.persistence.stores._limits import PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.stores.records import (
     BASE,
@@ -142,6 +143,7 @@ class StoreRecovery:
         self.segments: list[tuple[int, int]] = []  # number and size of each live segment, ascending
         self.last_segments: dict[int, int] = {}  # by boot, the number of the last segment that it wrote
         self.next_number = 1
+        self.position = NO_FILES  # of the newest file
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
         self.levels: dict[str, RecoveredEpochs] = {}  # synced epochs of quorum stores by name; valid only if `complete`
         self.copies = b""  # the last histories of the copies (`Batch.copies`)
@@ -177,6 +179,8 @@ class StoreRecovery:
         for number in retained:
             yield from self._read_segment(number, last=number == retained[-1])
         self.next_number = expected
+        if self._last is not None:
+            self.position = (self._last.boot, *self.segments[-1])
         self._forget_orphaned_epochs()
         self.complete = self._is_complete()
 
@@ -254,6 +258,7 @@ class StoreRecovery:
             self.levels.clear()
         self.bytes_read = self.snapshot_bytes
         self.saved_ms = head.hlc >> 16
+        self.position = head.boot, number, head.hlc
 
     def _has_header(self, number: int) -> bool:
         """Return whether the last segment's header was written. If not, a crash interrupted its creation."""

@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.errors import ConfigurationError
+from hypercache.persistence.stores._high_water_mark import NO_FILES
 from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
 from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_chunks, snapshot_error
 
@@ -102,7 +103,8 @@ class Saver(Sink):
         self._chunks: Iterator[bytes | None] = iter(())
         self._changes_before = self._drops_before = 0
         self._began_at = self._ended_at = 0.0
-        self._started_ms = 0
+        self._started_ms = self._started_hlc = 0
+        self.position = NO_FILES  # of the newest file, if there is no log
         self.changes = 0  # keys changed since the last snapshot or startup
         self.drops = 0  # slots dropped since then, whose keys are still on disk
         self.running = self.scheduled = False  # `scheduled`: whether another snapshot follows the running one
@@ -229,7 +231,8 @@ class Saver(Sink):
             self._log.note_snapshot()
         followed = self._log is not None
         self._file = SnapshotFile(self._disk, self._node_id, self._boot, number, followed=followed, manifest=self._manifest)
-        self._journal.run(partial(self._file.begin, self._now_hlc()), self._on_written)
+        self._started_hlc = self._now_hlc()
+        self._journal.run(partial(self._file.begin, self._started_hlc), self._on_written)
 
     def _on_written(self, _: object, error: BaseException | None) -> None:
         if error is not None:
@@ -258,6 +261,7 @@ class Saver(Sink):
             return
         self.saves += 1
         self.saved_ms = self._started_ms
+        self.position = self._boot, self._number, self._started_hlc
         self.size = file.size
         self.changes -= self._changes_before
         self.drops -= self._drops_before

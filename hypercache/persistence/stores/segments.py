@@ -13,6 +13,7 @@ from hypercache.errors import StorageError
 from hypercache.persistence._limits import RAFT_LOOP_WRITE_MAX_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES
 from hypercache.persistence.segments import SegmentedLog, segment_name
+from hypercache.persistence.stores._high_water_mark import NO_FILES
 from hypercache.persistence.stores.records import END, FORMAT, SEGMENT, Buffers
 from hypercache.wire.messages import LogBatch, StoreFile
 
@@ -70,6 +71,8 @@ class StoreSegments(SegmentedLog):
         # The durable offset of the last segment, which each batch end marker records.
         self._durable = 0
         self.size = sum(self._segments.values())  # total size of all segments in bytes
+        # The end of the last whole batch. Unlike `number` and `end`, another thread may read it during a call.
+        self.position = NO_FILES
         self.written = 0  # bytes appended since startup
 
     @property
@@ -104,6 +107,7 @@ class StoreSegments(SegmentedLog):
             self._next = number + 1
             self._durable = len(head)
             self.size += len(head)
+            self.position = self._boot, number, self.end
             self._update_manifest(self._disk.size(self.name))
         return number
 
@@ -149,6 +153,7 @@ class StoreSegments(SegmentedLog):
             raise self._failed(error) from error
         self.size += self.end - begin
         self.written += self.end - begin
+        self.position = self._boot, self._next - 1, self.end
 
     def sync(self) -> None:
         """Make all appended data durable."""

@@ -19,6 +19,7 @@ from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
 from hypercache.persistence.io_worker import JournalThread, KernelJournal, make_journal
 from hypercache.persistence.manifest import Manifest
+from hypercache.persistence.stores._high_water_mark import HighWaterMark, Position
 from hypercache.persistence.stores.fsync_guard import DiskFullPressure, LogGuard
 from hypercache.persistence.stores.log import StoreLog
 from hypercache.persistence.stores.recovery import StoreRecovery
@@ -58,6 +59,11 @@ _Result = TypeVar("_Result")
 
 def _journals(reactor: IReactor) -> tuple[JournalThread | KernelJournal, JournalThread]:
     return make_journal(reactor), JournalThread(reactor, "stores")
+
+
+def unused_directory(data_dir: Path, boot: int) -> Path:
+    """Return where a boot without persistence moves the files of earlier ones."""
+    return data_dir / f"{STORES_DIRECTORY}.unused-{boot}"
 
 
 class LocalPersistence:
@@ -107,6 +113,7 @@ class LocalPersistence:
         advice, is_current = _MEMBER_ADVICE if identity.clustered else None, identity.manifests_count
         self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, advice, current=is_current))
         self._boots = _as_storage_error(lambda: SavedBoots(make_disk(data_dir), self._manifest, identity.boot))
+        self._high_water = _as_storage_error(lambda: HighWaterMark(make_disk(data_dir)))
         self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
         # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
         self.complete = False
@@ -164,7 +171,7 @@ class LocalPersistence:
         directory = self._directory
         if not directory.is_dir() or not self._make_disk(directory).names():
             return
-        aside = directory.with_name(f"{directory.name}.unused-{self._identity.boot}")
+        aside = unused_directory(directory.parent, self._identity.boot)
         directory.rename(aside)
         self._make_disk(directory.parent).sync()
         _log.warn(
@@ -216,6 +223,9 @@ class LocalPersistence:
         recovery.repair()
         self._before_writing()
         node_id, boot = self._identity.node_id, self._identity.boot
+        if recovery.position < self._high_water.position:
+            _log.warn("{directory} lacks changes that this node had saved there", directory=self._directory)
+            self._boots.first = boot
         self.stamp, self.complete = recovery.stamp, recovery.complete
         for store in keyspace.kept():
             store.observe(recovery.stamp)
@@ -266,7 +276,8 @@ class LocalPersistence:
             manifest=self._manifest,
         )
         self._saver.saved_ms, self._saver.size = recovery.saved_ms, recovery.snapshot_bytes
-        self._saver.copies = recovery.copies
+        self._saver.copies, self._saver.position = recovery.copies, recovery.position
+        self._high_water.record(self._position())
         keyspace.end_loading()
         # Subscribe only now, so that loaded records do not count as changes.
         if self._log is not None:
@@ -337,6 +348,7 @@ class LocalPersistence:
     def _stop_journals(self, stopped: Deferred[None]) -> None:
         for journal in self._journals:
             journal.stop()
+        self._high_water.record(self._position())
         stopped.callback(None)
 
     # `hypercache.resp.commands.server.save.Persistence`
@@ -479,6 +491,10 @@ class LocalPersistence:
         """Whether writes are acknowledged only after fsync."""
         return self.mode == "log" and FSYNC[self._settings.fsync] == ALWAYS
 
+    def _position(self) -> Position:
+        assert self._saver is not None, "the stores are read first"
+        return self._saver.position if self._segments is None else self._segments.position
+
     def _clock_hlc(self) -> int:
         return max(store.stamp for store in self._keyspace.kept()) >> ORIGIN_BITS
 
@@ -487,6 +503,7 @@ class LocalPersistence:
         assert saver is not None, "it is checked only then"
         if self._log is not None:
             self._boots.update(is_saved=not self._log.full)
+            self._high_water.record_on(self._journals[-1], self._position())
         if self._changes.script_suspended():
             return
         self._changes.drain()

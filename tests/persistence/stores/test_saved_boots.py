@@ -63,6 +63,32 @@ def test_the_files_of_an_earlier_boot_do_not_count():
     assert node.again(*LOG).again(*LOG, boot=3, disk=older).kept.data_since() == 3
 
 
+@pytest.mark.parametrize("has_restarted", [False, True])
+@pytest.mark.parametrize("has_manifest", [False, True])
+@pytest.mark.parametrize(("settings", "crashes"), [(LOG, False), (LOG, True), (SNAPSHOT, False)])
+def test_older_files_are_noticed_once(settings, crashes, has_manifest, has_restarted):
+    node = written(*settings)
+    node.save()
+    older, boot = copied(node.disk), 2 + has_restarted
+    if has_restarted:
+        node.stop()
+        node = node.again(*settings)
+    node.store.put(b"later", b"value")
+    node.settle()
+    node.pass_time(1.5)
+    if not crashes:
+        node.stop()
+    for name in node.disk.names():
+        if not name.endswith(".hc") and name != "stores.json":
+            older.create(name).append(node.disk.read(name, 0, 4096))
+    if not has_manifest:
+        older.remove("stores.json")
+    for number in (boot, boot + 1):
+        node = node.again(*settings, boot=number, disk=older)
+        assert (list(node.held()), node.kept.data_since()) == ([b"key"], boot)
+        node.stop()
+
+
 def test_a_node_without_persistence_starts_without_its_data():
     assert written(*LOG).again("mode=none").kept.data_since() == 2
 
@@ -80,8 +106,9 @@ def test_a_log_does_not_count_while_its_disk_is_full(is_freed, since):
     assert node.again(*LOG).kept.data_since() == since
 
 
-def test_a_damaged_record_does_not_prevent_the_start():
+@pytest.mark.parametrize(("name", "since"), [(FILE_NAME, 2), ("position.json", 1)])
+def test_a_damaged_record_does_not_prevent_the_start(name, since):
     node = written(*LOG)
-    node.disk.create(FILE_NAME).append(b"\xff{")
+    node.disk.create(name).append(b"\xff{")
     again = node.again(*LOG)
-    assert (again.kept.data_since(), list(again.held())) == (2, [b"key"])
+    assert (again.kept.data_since(), list(again.held())) == (since, [b"key"])
