@@ -137,7 +137,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Keys that were not sent to the external replica {{ $labels.replica }}: {{ $value }}"
-          description: "Run hypercache compare to find them. JSON documents require resp.replica_json."
+          description: "Run hypercache doctor and hypercache compare to find them. JSON documents require resp.replica_json."
       # Every cache node of both clusters reports the figures of the whole replication.
       - alert: HyperCacheStandbyOffline
         expr: max by (job, remote) (hypercache_remote_offline) == 1

@@ -10,6 +10,7 @@ from hypercache.cluster_state.sharding import is_numbered
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
+_EXPECTED: Final = "a single node without persistence restarts empty; if you need its data, "
 _REFILL: Final = "restore a backup, promote a standby or load the keys again"
 _DISMISS: Final = ", and clear this with HYPERCACHE.STORE RECOVER <store> ACCEPT-LOSS"
 _PREVENT: Final = ". More replicas, or persistence.mode = log, protect against a restart"
@@ -21,6 +22,7 @@ class LossMessage(NamedTuple):
     text: str
     advice: str
     at: float  # Unix time; 0 while the cause lasts
+    is_expected: bool = False  # whether a single node without persistence has restarted
 
 
 def loss_messages(section: Mapping[str, Mapping[str, Any]]) -> list[LossMessage]:
@@ -37,11 +39,15 @@ def loss_messages(section: Mapping[str, Mapping[str, Any]]) -> list[LossMessage]
 
 def _messages(row: Mapping[str, Any]) -> Iterator[LossMessage]:
     advice = _REFILL + _DISMISS * row["is_recorded"] + _PREVENT
+    restarted_at = row.get("restarted_at", 0)  # release 0.6.0 lacks it
+    at, is_expected = restarted_at or row["lost_at"], bool(restarted_at)
+    if is_expected:
+        advice = _EXPECTED + advice
     if count := row["lost_slots"]:
-        yield LossMessage(f"all copies of {_slots(count)} were lost", advice, row["lost_at"])
+        yield LossMessage(f"all copies of {_slots(count)} were lost", advice, at, is_expected)
     if count := row["outdated_slots"]:
         cause = "the node with the latest copy was down or had lost it"
-        yield LossMessage(f"{_slots(count)} may have lost keys, because {cause}", advice, row["lost_at"])
+        yield LossMessage(f"{_slots(count)} may have lost keys, because {cause}", advice, at, is_expected)
     if count := row["awaiting_slots"]:
         nodes = ", ".join(row["awaited"])
         yield LossMessage(

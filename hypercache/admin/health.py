@@ -6,9 +6,10 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin._limits import HEALTH_CLOCK_OFFSET_SECONDS, HEALTH_EXPIRY_SECONDS, HEALTH_MEMORY_SHARE, HEALTH_REASON_SECONDS
-from hypercache.admin._losses import loss_messages
+from hypercache.admin._losses import loss_messages, store_list
 from hypercache.admin.external_replicas import external_replicas_of
 from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
+from hypercache.cluster_state.sharding import is_numbered
 from hypercache.limits import HEALTH_LAG_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
 from hypercache.serving.reasons import (
@@ -136,10 +137,13 @@ def loss_reasons(members: list[dict[str, Any]]) -> list[Reason]:
     """Return the losses of data that any member reports."""
     reasons: dict[str, Reason] = {}
     for report in filter(None, (member.get("report") for member in members)):
-        for text, advice, at in loss_messages(report.get("losses", {})):
+        for text, advice, at, is_expected in loss_messages(report.get("losses", {})):
             is_old = at and report["clock_ms"] / 1000 >= at + LOSS_WARNING_SECONDS
             when = datetime.fromtimestamp(at, UTC).strftime(" (%Y-%m-%d %H:%M:%S UTC)") if at else ""
-            reasons.setdefault(text, (NOTICE if is_old else WARNING, text + when, advice))
+            if is_old or is_expected:
+                reasons.setdefault(text, (NOTICE, text + when, advice))
+            else:
+                reasons[text] = WARNING, text + when, advice
     return list(reasons.values())
 
 
@@ -251,7 +255,8 @@ def _external_replica_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]
                 f"{name} has needed {replica['full_copies']} full copies in the last hour",
                 f"the log of {member_name(gateway)} has the reasons; resp.replica_buffer or resp.replica_backlog may be too small",
             )
-        if count := replica["left_out"]:
+        yield from _unsent_store_reasons(name, replica.get("unsent_stores", ()), members)
+        if count := replica["left_out"] - replica.get("hidden_keys", 0):
             yield (
                 WARNING,
                 f"{name} lacks data: {count:,} {'key was' if count == 1 else 'keys were'} left out",
@@ -260,6 +265,21 @@ def _external_replica_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]
                     f"a function library counts as a key, and is named in the log of {member_name(gateway)}"
                 ),
             )
+
+
+def _unsent_store_reasons(replica: str, stores: Iterable[str], members: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Yield the stores that have keys and no database number. The gateway itself may hold none of their slots."""
+    sections = [member["report"].get("stores", {}) for member in members if member["report"]]
+    filled = [name for name in stores if any(each.get(name, {}).get("keys") for each in sections)]
+    if hidden := store_list(filter(is_numbered, filled)):
+        yield (
+            WARNING,
+            f"{replica} lacks the keys of the databases that are mapped to other stores: {hidden}",
+            "SELECT such a database by this name, and copy its keys to the mapped store or flush them; or remove the mapping",
+        )
+    if named := store_list(name for name in filled if not is_numbered(name)):
+        text = f"{replica} does not get the stores without a database number: {named}"
+        yield NOTICE, text, "to send one, run HYPERCACHE.STORE MAP with an unused number"
 
 
 def remote_reasons(rows: list[Row]) -> Iterator[Reason]:

@@ -391,7 +391,11 @@ LOSSES: Final = Section(
         for key, name, description in (
             ("lost_slots", "lost_slots", "Slots that have lost all their copies in the last 24 hours."),
             ("outdated_slots", "outdated_slots", "Other slots that were served from an empty or older copy in that time."),
-            ("lost_at", "last_loss_timestamp_seconds", "Unix time of the latest of those events; 0 if there is none."),
+            (
+                "lost_at",
+                "last_loss_timestamp_seconds",
+                "Unix time of the latest of those events, except ordinary restarts; 0 for none.",
+            ),
             ("awaiting_slots", "awaiting_slots", "Slots that may lack writes which only a node that is down has."),
         )
     ),
@@ -454,7 +458,11 @@ EXTERNAL_REPLICAS: Final = Section(
             ("lag_seconds", "lag_seconds", "Age of the oldest change that it has not acknowledged."),
             ("lag_bytes", "lag_bytes", "Size of the changes at this node that it has not acknowledged."),
             ("pending_keys", "pending_keys", "Changed keys in the whole cluster that it has not acknowledged."),
-            ("left_out", "left_out_keys", "About how many keys and libraries it does not get, because it may not support them."),
+            (
+                "left_out",
+                "left_out_keys",
+                "About how many keys and libraries it does not get: unsupported, or hidden by a mapping.",
+            ),
             ("full_copies", "recent_full_copies", "Full copies that this node has begun for its address in the last hour."),
         )
     ),

@@ -11,6 +11,7 @@ from hypercache.cluster_state._imports import import_of, lacked_data
 from hypercache.cluster_state.losses import are_losses_counted, lineage_of
 from hypercache.cluster_state.remotes import missing_holder
 from hypercache.limits import STORES_MAX_COUNT
+from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication.outbound.messages import Subscription
 from hypercache.replication.outbound.subscriber import Subscriber
 from hypercache.store import store_name
@@ -108,8 +109,17 @@ class ClusterSource:
             self._record_import(msgspec.json.encode(replace(known, followed_until=followed_until)), lambda _: None)
 
     def unnumbered_stores(self) -> list[str]:
-        """Return the named stores that no database number selects."""
-        return sorted(self._state().stores.keys() - self.databases().names)
+        """Return the stores that no database number selects: the named ones, and the numbered ones that may have keys."""
+        state = self._state()
+        # Below that level, the cluster does not record which stores have keys on other nodes.
+        is_unknown = state.feature_level < COPY_HISTORIES_LEVEL and len(state.ring) > state.replicas
+        hidden = [name for name, count in self.hidden_keys().items() if count or is_unknown or name in state.used_stores]
+        return sorted({*state.stores, *hidden}.difference(self.databases().names))
+
+    def hidden_keys(self) -> dict[str, int]:
+        """Return how many keys this node has of each numbered store whose number selects another store."""
+        hidden = set(self._numbered).difference(self.databases().names)
+        return {name: len(self._keyspace.stores.get(name, ())) for name in hidden}
 
     def subscribe(
         self,

@@ -135,8 +135,9 @@ class Replica(OutputProducer):
         ]
         lag_ms = max(1, int((self._now() - min(times)) * 1000)) if times else 0
         lags = math.ceil(lag_ms / 1000), stream.lag_bytes, lag_ms
-        keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._libraries.errors)
-        return ExternalReplicaReport(*self.address, state, stream.acknowledged, *lags, *keys, full_copies)
+        unsent, hidden = tuple(self._source.unnumbered_stores()), sum(self._source.hidden_keys().values())
+        keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._libraries.errors) + hidden
+        return ExternalReplicaReport(*self.address, state, stream.acknowledged, *lags, *keys, full_copies, unsent, hidden)
 
     def _libraries_pending_since(self) -> float | None:
         """Return when the running check began, or the present if the next tick has libraries to check or to send."""

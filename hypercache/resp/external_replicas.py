@@ -37,8 +37,10 @@ class ExternalReplicaReport(msgspec.Struct, frozen=True):
     lag_bytes: int  # of the changes at the gateway that it has not acknowledged
     lag_ms: int  # the age of the oldest change that it has not acknowledged
     pending_keys: int  # the changed keys that it has not acknowledged
-    left_out: int  # the keys of types that it is not sent, and the libraries that it cannot load
+    left_out: int  # the keys of types that it is not sent, `hidden_keys`, and the libraries that it cannot load
     full_copies: int  # begun for its address in the last hour
+    unsent_stores: tuple[str, ...] = ()  # those that no database number selects
+    hidden_keys: int = 0  # the keys that the gateway has of databases whose numbers select other stores
 
 
 class ExternalReplicas(Protocol):

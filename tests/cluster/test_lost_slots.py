@@ -111,6 +111,18 @@ def test_only_the_stores_that_had_held_a_key_are_shown(size):
     assert (losses(cluster), cluster.state.data_losses) == ({"default": (SLOTS, 0, 0)}, 1)
 
 
+@pytest.mark.parametrize("settings", [(), (HELD_AT_5,)])
+@pytest.mark.parametrize(("size", "severity"), [(1, "notice"), pytest.param(3, "warning", marks=pytest.mark.medium)])
+def test_a_restart_without_persistence_is_a_notice_only_on_a_single_node(size, severity, settings):
+    cluster = SimulatedCluster(size, *settings)
+    for _ in range(2):
+        cluster.fill()
+        cluster.run(0.2)
+        restart(cluster, *cluster.running())
+        reasons = [each for number in cluster.running() for each in report_of(cluster, number)["health"]["reasons"]]
+        assert {each["severity"] for each in reasons} == {severity}
+
+
 def test_a_loss_is_total_only_once_the_last_holder_has_returned_empty():
     cluster = SimulatedCluster(3)
     cluster.fill()

@@ -7,11 +7,15 @@ from functools import partial
 from itertools import count
 
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
+from hypercache.admin.external_replicas import external_replica_stats
+from hypercache.admin.health import assess
 from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
 from hypercache.replication.outbound._limits import FEED_SILENCE_SECONDS
 from hypercache.testing.sim.clock import NodeClock
 from hypercache.transfer._libraries import LibraryCheck
+from tests.admin.test_cluster_report import HEALTHY
 from tests.external_replicas.simulated import FAR, SimulatedReplica, assert_equal, following, report, reports, sharded
 from tests.harness.simulated import SimulatedCluster
 
@@ -401,6 +405,38 @@ def test_new_mapping_of_a_database_causes_a_full_copy():
     assert cluster.ask(1, "HYPERCACHE.STORE", "MAP", 1, "named") == b"OK"
     cluster.wait(lambda: replica.full_copies == 2)
     assert len(replica.contents(1)) == 24
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_attached", [False, True])
+def test_keys_that_a_mapping_keeps_from_a_replica_are_reported(is_attached):
+    cluster = sharded(1)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "named") == b"OK"
+    cluster.fill()
+    count = cluster.ask(1, "DBSIZE")
+    cluster.fill("named")
+
+    def findings():
+        stores = {name: {"keys": len(store)} for name, store in cluster.node(1).keyspace.stores.items()}
+        (member,) = HEALTHY["members"]
+        own = member["report"] | {"external_replicas": external_replica_stats(reports(cluster)), "stores": stores}
+        reasons = assess(HEALTHY | {"members": [member | {"report": own}]})["reasons"]
+        return report(cluster).left_out, [
+            (each["severity"], each["text"].split()[-1]) for each in reasons if "stores" in each["text"]
+        ]
+
+    replica = following(cluster) if is_attached else None
+    with capturedLogs() as events:
+        assert cluster.ask(1, "HYPERCACHE.STORE", "MAP", 0, "named") == b"OK"
+        replica = replica or following(cluster)
+        cluster.wait(lambda: replica.full_copies == 1 + is_attached)
+    assert any(formatEvent(each).endswith("without a database number: default") for each in events)
+    assert findings() == (count, [("warning", "default")])
+    assert cluster.client(1, "default").ask("FLUSHDB") == b"OK"
+    assert findings() == (0, [])
+    assert cluster.ask(1, "HYPERCACHE.STORE", "UNMAP", 0) == b"OK"
+    cluster.wait(lambda: replica.full_copies == 2 + is_attached)
+    assert findings() == (0, [("notice", "named")])
 
 
 def test_import_mode_refuses_replicas():

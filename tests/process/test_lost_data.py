@@ -14,10 +14,17 @@ LOST = "store default: all copies of 16,384 slots were lost"
 
 
 @pytest.mark.medium
+def stop_persisting(node):
+    stop(node)
+    node.settings = ["persistence.mode=none"]
+
+
 @pytest.mark.parametrize(
     ("mode", "end", "text"),
     [
         ("none", stop, LOST),
+        ("none", Node.kill, LOST),
+        ("log", stop_persisting, LOST),
         ("log", Node.kill, ""),
         ("snapshot", stop, ""),
         ("snapshot", Node.kill, "store default: 16,384 slots may have lost keys"),
@@ -45,7 +52,11 @@ def test_a_restart_is_reported_if_it_has_lost_data(tmp_path, mode, end, text):
             assert text in output
             assert ("restore a backup" in output) is bool(text)
         with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{node.admin}/metrics", timeout=30) as response:
-            assert f'hypercache_store_lost_slots{{store="default"}} {16384.0 * (text == LOST)}' in response.read().decode()
+            metrics = response.read().decode()
+        assert f'hypercache_store_lost_slots{{store="default"}} {16384.0 * (text == LOST)}' in metrics
+        is_alerted = 'hypercache_store_last_loss_timestamp_seconds{store="default"} 0.0' not in metrics
+        is_unexpected = bool(text) and mode != "none"
+        assert (is_alerted, "warning: store" in run("doctor"), "degraded" in run("status")) == (is_unexpected,) * 3
         if text:
             with node.client() as client:
                 assert client("HYPERCACHE.STORE", "RECOVER", "default", "ACCEPT-LOSS") == b"OK"

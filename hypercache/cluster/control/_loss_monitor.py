@@ -20,7 +20,7 @@ from hypercache.cluster_state.state import LossKind
 from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
-from hypercache.slots import from_bitmap
+from hypercache.slots import SLOTS, from_bitmap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -43,6 +43,7 @@ class LossMonitor:
 
     Args:
         data_since: returns the first boot whose data this node has kept; 0 for this boot.
+        has_unused_files: returns whether this boot has found saved keys, and has not loaded them.
         mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and nothing is shown.
 
     Attributes:
@@ -59,6 +60,7 @@ class LossMonitor:
         state: Callable[[], ControlState],
         is_linked: Callable[[int], bool],
         data_since: Callable[[], int],
+        has_unused_files: Callable[[], bool],
         mode: str,
         wall: Callable[[], float],
     ) -> None:
@@ -70,7 +72,9 @@ class LossMonitor:
         self._state = state
         self._is_linked = is_linked
         self._data_since = data_since
+        self._has_unused_files = has_unused_files
         self._mode = mode
+        self._expected: set[int] = set()  # `Loss.when_ms` of the losses up to an ordinary restart without persistence
         self._wall = wall
         self._was_in_sync = False  # in this boot
         self._local: list[Loss] = []  # the losses that this boot has found below feature level 6
@@ -130,6 +134,8 @@ class LossMonitor:
             return
         if self._mode != "storage":
             self._find_locally(before, after, has_caught_up=own.is_in_sync and not self._was_in_sync)
+        if own.is_in_sync and not self._was_in_sync and self._mode == "none" and not self._has_unused_files():
+            self._expected = {each.when_ms for each in (*after.losses, *self._local) if _is_of_single_node(after, each)}
         if own.may_be_primary:
             self._empty = {}
         self._was_in_sync |= own.is_in_sync
@@ -157,7 +163,8 @@ class LossMonitor:
         logged, self._logged, self._unlogged_since = self._logged, set(messages), None
         for each in messages:
             if each not in logged:
-                _log.warn("{text}; {advice}", text=each.text, advice=each.advice)
+                log = _log.info if each.is_expected else _log.warn
+                log("{text}; {advice}", text=each.text, advice=each.advice)
 
     def stats(self) -> dict[str, dict[str, Any]]:
         """Return the section ``losses`` of `/stats`: what each ``async`` store has lost, and which nodes it waits for."""
@@ -170,15 +177,28 @@ class LossMonitor:
             if each.kind is LossKind.BEHIND and not (each.holder in state.members and state.members[each.holder].is_alive):
                 for name in set(each.stores).intersection(state.used_stores):
                     by_store.setdefault(name, []).append(each)
-        return {name: _row(state, by_store[name]) for name in sorted(by_store) if is_async(state, name)}
+        return {name: _row(state, by_store[name], self._expected) for name in sorted(by_store) if is_async(state, name)}
 
 
-def _row(state: ControlState, losses: list[Loss]) -> dict[str, Any]:
+def _is_of_single_node(state: ControlState, loss: Loss) -> bool:
+    """Return whether all slots were lost, and only one node of the ring was a member then."""
+    members = (state.members.get(each.node_id) for each in state.ring)
+    earlier = sum(each is None or not 0 < loss.index < each.since_index for each in members)
+    return earlier == 1 and from_bitmap(loss.slots).bit_count() == SLOTS
+
+
+def _row(state: ControlState, losses: list[Loss], expected: Collection[int]) -> dict[str, Any]:
+    restarted_ms = max((each.when_ms for each in losses if each.when_ms in expected), default=0)
+    unexpected = [each for each in losses if each.when_ms not in expected]
+    lost_ms = max((each.when_ms for each in unexpected), default=0)
+    if lost_ms:
+        losses, restarted_ms = unexpected, 0
     slots = {kind: _union(each for each in losses if each.kind is kind) for kind in _FIELDS}
     slots[LossKind.PARTIAL] &= ~slots[LossKind.TOTAL]
     return {
         **{field: slots[kind].bit_count() for kind, field in _FIELDS.items()},
-        "lost_at": max((each.when_ms for each in losses), default=0) // 1000,
+        "lost_at": lost_ms // 1000,
+        "restarted_at": restarted_ms // 1000,
         "awaited": sorted({state.name_of(each.holder) for each in losses if each.holder}),
         "is_recorded": any(each.index for each in losses),
     }

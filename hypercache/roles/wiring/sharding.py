@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.serving_report import serving_report
@@ -34,6 +35,7 @@ from hypercache.replication.ring_view import RingView
 from hypercache.replication.service import Replication
 from hypercache.ring import View
 from hypercache.roles.process.tuning import report_failure
+from hypercache.roles.wiring.persistence import unused_directory
 from hypercache.serving import Event, Serving
 from hypercache.serving.reasons import CUT_OFF
 from hypercache.store import store_name
@@ -159,6 +161,7 @@ class ShardingWiring(DataPlane):
             state=self._state,
             is_linked=lambda node_id: self.links.link_to(node_id) is not None,
             data_since=self.data_since,
+            has_unused_files=unused_directory(Path(settings.node.data_dir), identity.boot).exists,
             mode=settings.persistence.mode,
             wall=wall,
         )
