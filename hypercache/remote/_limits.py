@@ -49,6 +49,9 @@ REMOTE_PROMOTE_SECONDS: Final = 10.0
 # The standby's cluster state records this often up to when it has all writes, less the time that its logs may not have synced.
 REMOTE_RECORD_SECONDS: Final = 60.0
 REMOTE_UNSYNCED_SECONDS: Final = 30.0
+# A source also increases its checkpoint after it has sent changes, at this rate and burst. Each one is a commit in both clusters.
+REMOTE_CHECKPOINTS_PER_SECOND: Final = 0.1
+REMOTE_CHECKPOINT_BURST_COUNT: Final = 10
 # How long a node of a standby tries to connect to the source's client port, and how often until that has succeeded.
 SOURCE_PROBE_SECONDS: Final = 1.0
 SOURCE_PROBE_INTERVAL_SECONDS: Final = 5.0

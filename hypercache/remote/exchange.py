@@ -36,6 +36,7 @@ from hypercache.remote.local_cluster import require_pair
 from hypercache.remote.messages import Exchange, Exchanged, Poll, Standing, Summary
 from hypercache.remote.reports import join_reports
 from hypercache.resp.remotes import HELD
+from hypercache.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -167,6 +168,8 @@ class Exchanger:
     async def _keep_exchanging(self, name: str, pair_id: int) -> None:
         cluster, connection, checkpoint_at = self._cluster, self._connect(), 0.0
         answered_at = cluster.clock.seconds() + _limits.REMOTE_OFFLINE_SECONDS
+        budget = TokenBucket(_limits.REMOTE_CHECKPOINTS_PER_SECOND, _limits.REMOTE_CHECKPOINT_BURST_COUNT, cluster.clock.seconds())
+        checkpoint_bytes = 0
         try:
             if cluster.remote(name).role is Role.STANDBY:
                 # ADD records the pair at the source last.
@@ -176,9 +179,11 @@ class Exchanger:
                     is_accepted = await self.exchange(remote, connection) is not None
                     self._member.refusals.pop(pair_id, None)
                     answered_at = cluster.clock.seconds()
-                    if is_accepted and cluster.clock.seconds() >= checkpoint_at:
+                    sent_bytes = self._sent_bytes(remote)
+                    budget.refill(answered_at)
+                    if is_accepted and (answered_at >= checkpoint_at or (sent_bytes != checkpoint_bytes and budget.take(1))):
                         await cluster.update(name, partial(_with_checkpoint, remote, remote.checkpoint + 1))
-                        checkpoint_at = cluster.clock.seconds() + _limits.REMOTE_RECORD_SECONDS
+                        checkpoint_at, checkpoint_bytes = cluster.clock.seconds() + _limits.REMOTE_RECORD_SECONDS, sent_bytes
                 except RemoteError as error:
                     is_lasting = error.state != HELD and cluster.clock.seconds() > answered_at + _limits.REMOTE_OFFLINE_SECONDS
                     if remote.role is Role.STANDBY and is_lasting:
@@ -187,6 +192,10 @@ class Exchanger:
                 await deferLater(cluster.clock, _limits.REMOTE_EXCHANGE_SECONDS)
         finally:
             connection.close()
+
+    def _sent_bytes(self, remote: Remote) -> int:
+        summary = self._member.latest(remote)
+        return 0 if summary is None else sum(each.sent_bytes for each in summary.stores.values())
 
     def _spread_blocked(self, remote: Remote, reason: str) -> None:
         """Tell all members why the standby cannot reach the source, or, once, that it can."""

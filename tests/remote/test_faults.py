@@ -40,6 +40,18 @@ def copy_directory(cluster):
     return lambda: restart(cluster, restore)
 
 
+@pytest.mark.medium
+def test_changes_move_the_checkpoint_so_that_a_recent_copy_of_the_files_is_noticed() -> None:
+    source, standby = pair()
+    source.run(2.0)
+    copied = source.state.remotes["dr"].checkpoint
+    source.run(2.0)
+    assert standby.state.remotes["dr"].checkpoint == copied
+    ask(source, "SET", "key", "1")
+    source.run(2.0)
+    assert standby.state.remotes["dr"].checkpoint > copied
+
+
 @pytest.fixture
 def short_checkpoints(monkeypatch):
     monkeypatch.setattr(_limits, "REMOTE_RECORD_SECONDS", 1.0)
