@@ -107,7 +107,7 @@ class NetworkEnvironment:
             wall=self.wall,
             tracer=self.tracer,
             default_zone=str,
-            endpoint_for=lambda host, port: self._node.net.endpoint(self._node.address, f"{host}:{port}"),
+            endpoint_for=self.endpoint_for,
             announces=self._announces,
             **parts,
         )
@@ -143,6 +143,9 @@ class NetworkEnvironment:
             drain_clients=drain_clients,
             left=self._node.note_left,
         )
+
+    def endpoint_for(self, host: str, port: int) -> Any:
+        return self._node.net.endpoint(self._node.address, f"{host}:{port}")
 
     def block(self, seconds: float) -> None:
         raise NotImplementedError("only a SimulatedCluster can block one node")
