@@ -19,6 +19,8 @@ PORT_RELEASE_SECONDS: Final = 10.0
 READ_CHUNK_BYTES: Final = 32 * KIB
 # Clients over the limit that have not read their error reply yet.
 REFUSED_CLIENTS_MAX_COUNT: Final = 16
+# How long a killed client's connection stays open for the replies to the commands that have begun.
+LAST_REPLIES_SECONDS: Final = 10.0
 
 # Peer links and replication
 

@@ -604,10 +604,13 @@ class Client(Protocol):
         """Return the connection-level fields of CLIENT LIST: addresses, file descriptor and buffer sizes."""
 
     def kill(self) -> None:
-        """Close the connection immediately."""
+        """Like `finish`, but within a time limit, and commands no longer see the client. Not for the caller's own connection."""
+
+    def abort(self) -> None:
+        """Close the connection immediately, and discard its unsent replies."""
 
     def finish(self) -> None:
-        """Close the connection after all pending replies are sent."""
+        """Start no further command, and close the connection once those that have begun have their replies."""
 
     def refresh_session(self) -> None:
         """Refresh cached session state after its permissions or its store were changed from outside."""

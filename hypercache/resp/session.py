@@ -58,6 +58,7 @@ class Session:
         "import_source",
         "interruption",
         "is_disconnected",
+        "is_finishing",
         "keyspace",
         "last_command",
         "last_ms",
@@ -113,7 +114,8 @@ class Session:
         self.subject = ""  # who has logged in, according to an authenticator (`hypercache.access.Login`)
         self.cancel_expiry: Callable[[], None] | None = None  # None if the login does not expire
         # `closing`: close the connection after the current reply. `foreign`: it closes because the peer speaks HTTP.
-        self.closing = self.foreign = False
+        # `is_finishing`: it closes once the commands in progress have their replies. No further command starts or blocks.
+        self.closing = self.foreign = self.is_finishing = False
         self.withheld_error = ""  # the error in place of which the connection closes (`hypercache.resp.execution.failover`)
         # `clustered`: a Redis Cluster client, for which this node serves only its own slots.
         # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
@@ -193,12 +195,16 @@ class Session:
         """Whether the client is in RESP2 subscriber mode, which allows only a few commands."""
         return bool(self.channels) and self.resp == 2
 
-    def reset(self) -> None:
-        """Return to the state of a new connection (RESET)."""
+    def stop_listening(self) -> None:
+        """End the subscriptions, MONITOR and tracking. Messages that were already published are delivered."""
         if self.channels:
             self.server.channels.leave_all(self)
         self.server.monitor.leave(self)
         self.server.trackers.stop(self)
+
+    def reset(self) -> None:
+        """Return to the state of a new connection (RESET)."""
+        self.stop_listening()
         store = self.keyspace.by_index(0)
         assert store is not None
         self.use_database(0, store)
@@ -207,7 +213,6 @@ class Session:
         self.end_login()
         self.account = self.server.users.default
         self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are allowed
-        self.server.users.login_by_certificate(self)
         self.reply_mode = REPLY_ON
         self.no_evict = False
         self.no_touch = False
@@ -217,6 +222,7 @@ class Session:
         self.trace: object | None = None  # the trace for the next command (`hypercache.resp.stats.tracing`)
         self.transaction: Transaction | None = None  # the commands queued since MULTI
         self.watched: dict[tuple[StoreLike, bytes], bytes] = {}  # watched keys with their version marks at the time of WATCH
+        self.server.users.login_by_certificate(self)
 
     @property
     def settings(self) -> Settings:

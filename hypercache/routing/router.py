@@ -13,7 +13,7 @@ from hypercache.errors import LinkLostError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
 from hypercache.replication.quorum.guard import bounded
-from hypercache.resp.execution.failover import NO_PRIMARY
+from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.resp.metadata.traits import NEEDS_PRIMARY
@@ -699,9 +699,9 @@ class Router:
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.fences.stall_fence`).
         session.keyspace.before_advance()
-        if session.closing and session.keyspace.is_replaced(session.store):
+        if (session.closing or session.is_finishing) and session.keyspace.is_replaced(session.store):
             # The client may have selected the store by a number, and its connection was too late to follow the mapping.
-            refuse(tasks, "ERR the client has disconnected")
+            refuse(tasks, DISCONNECTED)
             return
         if tasks and isinstance(log := session.store.log, RefusingLog):
             # The store was dropped, so no node will run them.
@@ -711,7 +711,7 @@ class Router:
         if unwanted and (session.closing or session.is_disconnected()):
             # The client has timed out. A popped job would be lost, and the client may repeat a lost write itself.
             tasks = [task for task in tasks if task.entry.blocks is None and task.lost is None]
-            refuse(unwanted, "ERR the client has disconnected")
+            refuse(unwanted, DISCONNECTED)
         if tasks:
             self._dispatch(session, tasks)
 

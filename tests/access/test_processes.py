@@ -8,13 +8,16 @@ import shutil
 import socket
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 import redis
 from redis.auth.token import SimpleToken
-from redis.credentials import StreamingCredentialProvider
+from redis.backoff import NoBackoff
+from redis.credentials import CredentialProvider, StreamingCredentialProvider
+from redis.retry import Retry
 
 from tests.access.tokens import SETTINGS, key, key_server, key_set
 from tests.certificates import TestAuthority
@@ -120,6 +123,44 @@ def test_workers_share_the_audit_file_and_check_tokens(tmp_path, file):
     assert sorted((each["event"], each["node"][-2:]) for each in events_in(audit)) == sorted(
         [(event, worker) for event in ("command", "login") for worker in ("w1", "w2")] * 2
     )
+
+
+class ShortTokens(CredentialProvider):
+    count = 0
+
+    def get_credentials(self):
+        self.count += 1
+        return (key("a").token(exp=time.time() + 1),)
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize(("size", "has_tls"), [(1, False), (3, False), (3, True)])
+def test_expiries_repeat_no_write_and_lose_no_job(tmp_path, size, has_tls):
+    (tmp_path / "keys").write_text(key("a").pem)
+    settings, tls = [*SETTINGS, f"jwt.keys={tmp_path / 'keys'}", "persistence.mode=log", "persistence.fsync=always"], {}
+    if has_tls:
+        files = TestAuthority(tmp_path / "clients").node(1)
+        settings += [f"resp_tls.{name}={getattr(files, name)}" for name in ("certificate", "key")]
+        tls = {"host": "127.0.0.1", "ssl": True, "ssl_ca_certs": files.ca}
+
+    def work(member, store):
+        tokens, count = ShortTokens(), 0
+        with redis.Redis(port=member.resp_at, db=store, credential_provider=tokens, retry=Retry(NoBackoff(), 9), **tls) as client:
+            while tokens.count < 8:
+                count += 1
+                assert client.incr(f"count:{member.number}") == count
+                assert client.rpush(f"jobs:{member.number}", count) == 1
+                assert client.blpop(f"jobs:{member.number}", 1)[1] == b"%d" % count
+
+    with ProcessCluster(tmp_path, *settings) as cluster, ThreadPoolExecutor(12) as pool:
+        members = [*(cluster.form() if size > 1 else [cluster.add()]), cluster.add(role="proxy")]
+        levels = ("async", "quorum", "raft") if size > 1 else ("async", "raft")
+        with members[0].client(**tls) as admin:
+            admin.acl_setuser("billing", enabled=True, commands=["+@all"], keys=["*"])
+            for level in levels:
+                admin.execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
+        for each in [pool.submit(work, member, level) for member in members for level in levels]:
+            each.result()
 
 
 @contextmanager

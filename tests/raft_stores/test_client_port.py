@@ -147,7 +147,7 @@ def test_write_of_a_disconnected_client_is_applied_without_a_reply() -> None:
     assert len(door.machine.stores.stores["s"]) == 1
 
 
-def test_killed_client_gets_no_more_replies() -> None:
+def test_killed_client_gets_the_reply_to_its_write_and_runs_no_later_command() -> None:
     door = Door()
     client, wire = door.client()
     client.dataReceived(SET + GET)
@@ -155,8 +155,8 @@ def test_killed_client_gets_no_more_replies() -> None:
     client.kill()
     door.log.deliver()
     door.turn()
-    assert wire.aborted
-    assert wire.value() == b""
+    assert wire.disconnecting
+    assert wire.value() == OK
     assert door.log.reads == 0
     client.connectionLost(Failure(ConnectionDone()))
     assert len(door.factory) == 0

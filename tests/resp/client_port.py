@@ -28,6 +28,9 @@ class DoorClient:
     def kill(self) -> None:
         self.killed = True
 
+    def abort(self) -> None:
+        self.killed = True
+
     def finish(self) -> None:
         self.killed = True
 

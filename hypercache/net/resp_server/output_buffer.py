@@ -14,6 +14,8 @@ from zope.interface import implementer
 
 from hypercache.limits import LARGE_REPLY_BYTES, OUTPUT_PIECE_BYTES
 from hypercache.net._limits import OUTPUT_TURN_BYTES, OUTPUT_TURN_PAUSE_SECONDS
+from hypercache.net.reactor.direct_send import socket_under
+from hypercache.net.resp_server._lingering import LingeringClose
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,6 +45,7 @@ class OutputBuffer:
     Attributes:
         waiting_bytes: the bytes buffered because the transport is full or the output is held.
         blocked: the transport is full.
+        is_closed: `close` has passed all output to the transport. Later writes are discarded.
     """
 
     __slots__ = (
@@ -50,6 +53,7 @@ class OutputBuffer:
         "_closing",
         "_held",
         "_limits",
+        "_lingering",
         "_next_quota",
         "_offset",
         "_on_disconnect",
@@ -60,6 +64,7 @@ class OutputBuffer:
         "_unsent",
         "_waiting",
         "blocked",
+        "is_closed",
         "waiting_bytes",
     )
 
@@ -83,7 +88,8 @@ class OutputBuffer:
         self._offset = 0
         self.waiting_bytes = 0
         self.blocked = False
-        self._closing = False
+        self._closing = self.is_closed = False
+        self._lingering: LingeringClose | None = None
         self._stall_timer: Any = None
         self._next_quota: Any = None
         self._unsent = -1
@@ -110,6 +116,8 @@ class OutputBuffer:
         If replies are already buffered and the total exceeds the limit, the client is disconnected. A single reply may exceed the
         limit, so that a client can always read a large value.
         """
+        if self.is_closed:
+            return
         has_backlog = bool(self.waiting_bytes)
         if isinstance(replies, bytes):
             if not (self.blocked or has_backlog or self._held) and len(replies) <= OUTPUT_PIECE_BYTES:
@@ -140,13 +148,22 @@ class OutputBuffer:
 
     def close(self) -> None:
         """Close the connection once the buffer is empty."""
+        socket = socket_under(self._transport)
         if not self._closing:
             self._closing = True
             self._start_stall_timer()
-        if not self:
-            # Unregister first: a transport does not close while it has a producer.
-            self._transport.unregisterProducer()
+            if socket is not None:
+                self._lingering = LingeringClose(socket, _unsent_bytes)
+        if self or self.is_closed:
+            return
+        self.is_closed = True
+        # Unregister first: a transport does not close while it has a producer.
+        self._transport.unregisterProducer()
+        if self._transport is not socket:
+            # TLS sends its close_notify, and leaves the socket open.
             self._transport.loseConnection()
+        if self._lingering is not None:
+            self._lingering.close()
 
     def hurry(self, seconds: float) -> None:
         """Shorten the stall timeout to ``seconds``."""
@@ -167,6 +184,8 @@ class OutputBuffer:
     def end(self) -> None:
         """Release the closed connection. Breaking the reference cycles frees it without a garbage collection."""
         self.drop()
+        if self._lingering is not None:
+            self._lingering.end()
         self._transport = None
         self._on_writable, self._on_disconnect = _nothing, _nothing
 

@@ -23,10 +23,10 @@ from hypercache.limits import (
     TCP_KEEPALIVE_SECONDS,
     VALUE_MAX_BYTES,
 )
-from hypercache.net._limits import FOREIGN_REPORTS_SECONDS, READ_CHUNK_BYTES, REFUSED_CLIENTS_MAX_COUNT
+from hypercache.net._limits import FOREIGN_REPORTS_SECONDS, LAST_REPLIES_SECONDS, READ_CHUNK_BYTES, REFUSED_CLIENTS_MAX_COUNT
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
-from hypercache.net.reactor.direct_send import event_loop_of
+from hypercache.net.reactor.direct_send import event_loop_of, socket_under
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.resp_server.output_buffer import Hold, OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
@@ -98,8 +98,8 @@ class ClientProtocol(Protocol):
         self._backlog = bytearray()
         self._next_chunk: Any = None
         self._served = False
-        self._finishing = False
-        self._killed = False
+        self._is_aborted = False
+        self._abort_timer: Any = None
         self._rejection_timer: Any = None
         # The compiled event loop, its object for this connection, and the socket's own transport; None if Python serves it.
         self._event_loop: Any = None
@@ -124,6 +124,7 @@ class ClientProtocol(Protocol):
             self._rejection_timer = factory.clock.callLater(factory.limits.output_stall, hang_up, transport)
             factory.refused(self)
             return
+        factory.make_room()
         self._addresses = (_format_address(transport.getPeer()), _format_address(transport.getHost()))
         self.session.address = self._addresses[0]
         if hasattr(transport, "setTcpNoDelay"):
@@ -172,6 +173,9 @@ class ClientProtocol(Protocol):
             self.session.push = _discard_push
             self.session.hold_output = None
             self._replies.end()
+            if self._abort_timer is not None and self._abort_timer.active():
+                self._abort_timer.cancel()
+            self._abort_timer = None
             self.factory.forget(self)
             if self._producer is not None:
                 producer, self._producer = self._producer, None
@@ -191,7 +195,7 @@ class ClientProtocol(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Execute the received commands and send all replies in one write."""
-        if not self._served or self.session.closing or self._finishing:
+        if not self._served or self.session.closing or self.session.is_finishing:
             return
         self._has_read = True
         self.factory.python_received_bytes += len(data)
@@ -207,6 +211,8 @@ class ClientProtocol(Protocol):
         now_ms = int(factory.wall() * 1000)
         # A blocked or paused command has not run yet.
         since_ms = self._unanswered_since() if self._engine.stalled and not self._reads_ahead else now_ms
+        if self.session.is_finishing:
+            self._engine.finish()
         replies = self._engine.feed(data, now_ms)
         if factory.wall() * 1000 - since_ms > REPLY_DELAY_MS:
             self.replies_delayed(since_ms)
@@ -235,7 +241,7 @@ class ClientProtocol(Protocol):
             self.factory.failover_log.warn(
                 "closing client {address}: {error}", address=self._addresses[0], error=REPLACED_MEANWHILE
             )
-            self.kill()
+            self.abort()
 
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
@@ -253,6 +259,8 @@ class ClientProtocol(Protocol):
                     "closing client {address}: {error}", address=self._addresses[0], error=self.session.withheld_error
                 )
             self._close()
+        elif self.session.is_finishing and not self._engine.waiting:
+            self._close()
         elif self._engine.stalled:
             self._wait()
         elif self._replies.waiting_bytes and self._replies.is_backlogged:
@@ -266,7 +274,7 @@ class ClientProtocol(Protocol):
             self._conn is not None
             and self._has_read
             and self._reading
-            and not (self._finishing or self._backlog)
+            and not (self.session.is_finishing or self._backlog)
             and self._replies.is_idle
         ):
             self._event_loop.open(self._socket.fileno(), self._conn)
@@ -287,7 +295,7 @@ class ClientProtocol(Protocol):
     @property
     def is_writable(self) -> bool:
         """Whether all output has been passed to the transport, and that accepts more."""
-        return not (self._replies.blocked or self._replies.waiting_bytes or self.session.closing)
+        return not (self._replies.blocked or self._replies.waiting_bytes or self.session.closing or self.session.is_finishing)
 
     def _on_writable(self) -> None:
         self._resume()
@@ -335,24 +343,27 @@ class ClientProtocol(Protocol):
         """Continue after deferred replies have become ready."""
         if not self._served or self.session.closing:
             return
-        if self._finishing:
+        if self.session.is_finishing:
             self._feed(b"")
-            self.session.closing = True
-        self._resume()
+        else:
+            self._resume()
 
     def _close(self) -> None:
         """Close the connection once all replies are sent."""
-        if self._killed:
+        self.session.closing = True
+        self.session.stop_listening()
+        self.refresh_session()
+        self._conn = None
+        if self._is_aborted:
             return
-        if self._conn is not None:
-            self._event_loop.close(self._socket.fileno())
-            self._conn = None
-        if not self._replies:
-            # The TLS shutdown completes only after the client's close_notify is read.
-            self._start_reading()
-        else:
+        if self._replies and socket_under(self.transport) is None:
+            # Without a lingering close, an EOF would discard the replies.
             self._stop_reading()
+        else:
+            self._start_reading()
         self._replies.close()
+        if self._replies.is_closed:
+            self.factory.unlist(self)
 
     def go_on(self) -> None:
         """Resume commands that were held back."""
@@ -390,7 +401,7 @@ class ClientProtocol(Protocol):
         self.factory.cut += 1
         if not self.factory.is_draining:
             _log.warn("cutting client {address}: {reason}", address=self._addresses[0], reason=reason)
-        self.kill()
+        self.abort()
 
     def _stop_reading(self) -> None:
         if self._reading:
@@ -429,8 +440,27 @@ class ClientProtocol(Protocol):
         return bool(self._engine.stalled)
 
     def kill(self) -> None:
-        """Close the connection immediately."""
-        self.session.closing = self._killed = True
+        """Like `finish`, but commands no longer see the client, and it is aborted after `LAST_REPLIES_SECONDS`.
+
+        An idle client has its EOF when this returns. The client's own command must use `finish` or `Session.closing` instead.
+        """
+        if not self._served:
+            return
+        if self._producer is not None or not self._has_read:
+            # It awaits no reply.
+            self.abort()
+            return
+        self._abort_later()
+        self.factory.unlist(self)
+        if self.session.held_requests:
+            # They have not begun.
+            self._close()
+        else:
+            self._finish_now()
+
+    def abort(self) -> None:
+        """Close the connection immediately, and discard its unsent replies."""
+        self.session.closing = self._is_aborted = True
         self._replies.drop()
         hang_up(self.transport)
         # Unregister now, so that the next command no longer sees this client.
@@ -442,22 +472,42 @@ class ClientProtocol(Protocol):
             self._event_loop.close(self._socket.fileno())
 
     def finish(self, stall: float | None = None) -> None:
-        """Close the connection once all replies are sent. Used at shutdown and on idle timeout.
+        """Start no further command, and close the connection once those that have begun have their replies.
 
-        ``stall`` shortens the output stall timeout, in seconds; None keeps the configured one.
+        A blocked command that has taken nothing gets no reply. ``stall`` shortens the output stall timeout, in seconds; None keeps
+        the configured one.
         """
-        self._backlog.clear()
         if stall is not None:
             self._replies.hurry(stall)
-        if self.session.channels:
-            # Deliver messages that were already published.
-            self.session.server.channels.flush(self.session)
-        if self._engine.waiting:
-            self._finishing = True
-            self._engine.finish()
+        if not self.session.is_finishing:
+            self.session.is_finishing = True
+            self.refresh_session()
+            # The caller may be this client's own command, whose reply is still to be written.
+            self.factory.clock.callLater(0, self._finish_now)
+
+    def _finish_now(self) -> None:
+        """Do the work of `finish`. The engine must not be running."""
+        session = self.session
+        if session.closing:
             return
-        self.session.closing = True
-        self._close()
+        session.is_finishing = True
+        self._backlog.clear()
+        self.refresh_session()
+        session.stop_listening()
+        if not self._engine.stalled:
+            self._close()
+        elif not self._engine.waiting:
+            # Replies may have arrived while the transport was full.
+            self._feed(b"")
+        elif session.blocked is not None:
+            session.blocked.end(b"")
+        elif self._engine.blocked:
+            # WAIT may have no timeout.
+            self._abort_later()
+
+    def _abort_later(self) -> None:
+        if self._abort_timer is None:
+            self._abort_timer = self.factory.clock.callLater(LAST_REPLIES_SECONDS, self.abort)
 
     def note(self) -> None:
         """Copy the client's last command and its time from the engine to the session."""
@@ -504,6 +554,8 @@ class ClientFactory(Factory):
         self.next_id: Callable[[], int] = count(1).__next__
         # Rejected clients that are still connected, oldest first.
         self._refused: dict[ClientProtocol, None] = {}
+        # Connections that are closing, and that commands no longer see, oldest first.
+        self._unlisted: dict[ClientProtocol, None] = {}
         # Clients whose commands are held back, with the pause state at that time.
         self._throttled: dict[ClientProtocol, tuple[int, bool, bool]] = {}
         self._retry: Any = None
@@ -591,9 +643,15 @@ class ClientFactory(Factory):
     def drain(self, drained: Callable[[], None]) -> None:
         """Close each connection once its replies are sent or it stalls. Call ``drained`` when none is left."""
         self._drained = drained
-        for client in self:
-            client.finish(DRAIN_STALL_SECONDS)
+        for client in [*self, *self._unlisted]:
+            client._replies.hurry(DRAIN_STALL_SECONDS)
+            client._finish_now()
         self._check_drained()
+
+    def abort_all(self) -> None:
+        """Close all connections immediately."""
+        for client in [*self, *self._unlisted]:
+            client.abort()
 
     @property
     def is_draining(self) -> bool:
@@ -608,9 +666,20 @@ class ClientFactory(Factory):
             del self._refused[oldest]
             hang_up(oldest.transport)
 
+    def unlist(self, client: ClientProtocol) -> None:
+        """Hide a closing connection from commands. `drain` still waits for it."""
+        if self.clients.pop(client.session.client_id, None) is not None:
+            self._unlisted[client] = None
+
+    def make_room(self) -> None:
+        """Abort the oldest closing connection if a new one needs its place under ``max_clients``."""
+        if self._unlisted and len(self.clients) + len(self._unlisted) >= self.limits.max_clients:
+            next(iter(self._unlisted)).abort()
+
     def forget(self, client: ClientProtocol) -> None:
         """Unregister a closed connection."""
         self._refused.pop(client, None)
+        self._unlisted.pop(client, None)
         self.clients.pop(client.session.client_id, None)
         self._throttled.pop(client, None)
         self._check_drained()
@@ -652,7 +721,7 @@ class ClientFactory(Factory):
 
     def _check_drained(self) -> None:
         """Call the `drain` callback if no connection is left."""
-        if self._drained is not None and not self.clients:
+        if self._drained is not None and not (self.clients or self._unlisted):
             drained, self._drained = self._drained, None
             drained()
 
@@ -661,7 +730,7 @@ class ClientFactory(Factory):
             moment = (self.wall() - self.limits.idle_timeout) * 1000
             for client in self:
                 if client.is_idle_since(moment):
-                    client.finish()
+                    client._finish_now()
 
 
 def _discard_push(message: bytes) -> None:

@@ -162,6 +162,10 @@ class WaitQueues:
             if seconds is None or (self._stopped and not session.clustered):
                 done(reply if seconds is None else error(NO_PRIMARY))
                 return
+            if session.is_finishing:
+                # The command has had no effect, and the close takes the place of its reply.
+                done(b"")
+                return
             if session.store.write_refusal and writes_selected_store(entry):
                 done(error(session.store.write_refusal))
                 return

@@ -125,10 +125,7 @@ class Engine(Executor):
             self._session.blocked.cancel()
         if self._session.server.local.steps is not None:
             self._session.server.local.steps.cancel(self._session)
-        if self._session.channels:
-            self._session.server.channels.leave_all(self._session)
-        self._session.server.monitor.leave(self._session)
-        self._session.server.trackers.stop(self._session)
+        self._session.stop_listening()
         self._session.end_login()
         self.stalled_requests = []
         self._unread = []
@@ -144,6 +141,10 @@ class Engine(Executor):
         if self._awaited is not None:
             del self.stalled_requests[len(self._awaited.entries) :]
             self._unread = []
+        if self._session.is_finishing:
+            self._parser.clear()
+            if self._awaited is None:
+                self.stalled_requests, self._unread = [], []
 
     def feed(self, data: bytes, now_ms: int) -> bytes | list[bytes]:
         """Run received data and return the replies, joined unless `returns_chunks`. Then close if `Session.closing` is set."""

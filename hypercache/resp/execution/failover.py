@@ -30,6 +30,9 @@ STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
 REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command or a stall, so the outcome is unknown"
 """Why the replies that `hypercache.resp.contracts.ReplyFence` cannot confirm are withheld."""
 
+DISCONNECTED: Final = "ERR the client has disconnected"
+"""A command did not run, because its connection is closing."""
+
 RECONNECT: Final = ", over a new connection"
 """Ends the error of a read-only store if the client must not get it. Only the key's primary may have parsed the command."""
 
@@ -46,6 +49,9 @@ def closes_connection(session: Session, reply: bytes, *, blocks: bool = False) -
 
     ``blocks`` means that the command may block. Redis too closes blocked clients when it becomes a replica.
     """
+    if session.is_finishing and reply == error(DISCONNECTED):
+        session.closing = True
+        return True
     if session.forwarded or session.clustered or session.store.has_vectors:
         return False
     if _STANDBY in reply:

@@ -133,7 +133,7 @@ class BlockedClient(Waiter):
         elif not blocks.shared:
             self.lane = blocks.kind, blocks.needs_key
         # The reply to send if the current attempt finds nothing, once the wait is due to end.
-        self._pending_reply = b""
+        self._pending_reply: bytes | None = None
 
     @property
     def is_predictable(self) -> bool:
@@ -152,7 +152,7 @@ class BlockedClient(Waiter):
         self.trying = False
         if reply not in self.empty_replies:
             self.end(reply)
-        elif self._pending_reply:
+        elif self._pending_reply is not None:
             self.end(self._pending_reply)
 
     def cancel(self) -> None:

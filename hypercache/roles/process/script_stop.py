@@ -39,4 +39,4 @@ def _abandon(server: ServerContext, changes: Changes) -> None:
     server.scheduler.abandon()
     changes.close()
     for client in server.clients:
-        client.kill()
+        client.abort()

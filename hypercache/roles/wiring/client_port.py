@@ -200,8 +200,7 @@ async def close_clients_gracefully(clients: ClientFactory, clock: IReactorTime) 
     drained: Deferred[None] = Deferred()
     clients.drain(lambda: drained.callback(None))
     await drained.addTimeout(DRAIN_SECONDS, clock).addErrback(log_shutdown_timeout)
-    for client in clients:
-        client.kill()
+    clients.abort_all()
 
 
 def debugging(settings: RespSettings, block: Callable[[float], None] = time.sleep) -> list[Command]:

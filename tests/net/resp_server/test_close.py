@@ -12,6 +12,7 @@ import pytest_twisted
 from twisted.internet import reactor, ssl
 from twisted.internet.endpoints import HostnameEndpoint, connectProtocol, wrapClientTLS
 from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.task import Clock
 
 from tests.net.client_port import bulk, client_factory, request
 from tests.net.sockets import Remote, Sockets, plain_and_tls, turns, until, write_certificate
@@ -170,3 +171,27 @@ async def test_tls_connection_closes_cleanly(
     await until(lambda: remote.lost)
     assert remote.reason.check(ConnectionDone)
     await until(lambda: not len(factory))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("end", [kill, stop, quit_])
+@pytest.mark.parametrize("size", [500_000, 8 << 20])
+@plain_and_tls
+@pytest_twisted.ensureDeferred
+async def test_unread_input_does_not_cost_the_replies(
+    sockets: Sockets, epoll_loop: EpollReactor, end: Callable[[ClientFactory, Any], None], size: int
+) -> None:
+    factory = client_factory(Clock(), output_pause=2 * size)
+    store = factory.server.keyspace.by_index(0)
+    store.put(b"k", bytes(size))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
+    remote.transport.pauseProducing()
+    remote.transport.write(request(b"GET", b"k"))
+    await until(lambda: factory.bytes_out)
+    end(factory, next(iter(factory)))
+    remote.transport.write(request(b"DEL", b"k") * 10_000)
+    await turns()
+    remote.transport.resumeProducing()
+    await until(lambda: factory.clock.advance(1e-4) or remote.lost)
+    assert len(remote.data.removesuffix(b"+OK\r\n")) == len(bulk(bytes(size)))
+    assert list(store.keys()) == [b"k"]
