@@ -19,11 +19,11 @@ from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.resp.acl.log import DenialLog
 from hypercache.resp.acl.permissions import AUTH, Permissions, compile_permissions
 from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, limits_databases
-from hypercache.resp.pubsub.channels import PATTERN
+from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.replies import OK, error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import Client, UserCommitter, UsersFile
@@ -37,6 +37,7 @@ _REVOKED_MAX_COUNT: Final = 16
 _GUESTS_MAX_COUNT: Final = 256
 _WRONGPASS: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _REFUSED: Final = error(_WRONGPASS)
+_SUBSCRIBE: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -192,9 +193,18 @@ class Users:
     def admit(self, session: Session, account: Account, authenticator: str, subject: str = "") -> None:
         """Log a session in, in place of its previous login."""
         session.end_login()
+        previous = session.account
         session.account, session.authenticated, session.subject = account, True, subject
         if self.audit.on_event:
             self.audit.record(session, LOGIN, authenticator=authenticator)
+        if account is not previous:
+            self.review(session)
+
+    def review(self, session: Session) -> None:
+        """Close a connection after its current reply, if it has begun something that its present user may not."""
+        if _must_close(session) and (client := self._server.clients.get(session.client_id)) is not None:
+            session.stop_listening()
+            client.finish()
 
     def refuse(self, session: Session, name: bytes, reason: str, subject: str = "") -> None:
         """Record a failed login. The session keeps its previous one."""
@@ -270,9 +280,7 @@ class Users:
         def on_reply(done: Callable[[bytes], None], outcome: bytes) -> None:
             self._changing.discard(session)
             done(reply() if outcome == OK else outcome)
-            client = self._server.clients.get(session.client_id)
-            if client is not None and _must_close(session):
-                client.finish()
+            self.review(session)
 
         session.later = lambda done: committer.change(change, make, partial(on_reply, done))
         return None
@@ -318,10 +326,14 @@ class Users:
     def _close(self, account: Account) -> None:
         """Close the connections of a deleted user."""
         for client in self._server.clients:
-            if client.session.account is account:
+            if client.session.account is not account:
+                continue
+            if client.session in self._changing:
                 client.session.account, client.session.authenticated = GONE, False
                 client.refresh_session()
-                self._disconnect(client)
+            else:
+                # It keeps the account, whose permissions still limit a command in progress, such as a script.
+                client.kill()
 
     def _disconnect(self, client: Client) -> None:
         if client.session not in self._changing:
@@ -329,11 +341,36 @@ class Users:
 
 
 def _must_close(session: Session) -> bool:
-    """Return whether a client's user was deleted, or has lost access to one of its subscriptions."""
-    permissions = session.account.permissions
-    if permissions is None:
-        return session.account is GONE
-    return not all(permissions.may_subscribe(name, is_pattern=kind == PATTERN) for kind, name in session.channels)
+    """Return whether a client's user was deleted, or could not send one of the requests that are still in effect."""
+    if session.account is GONE:
+        return True
+    if session.authenticated and session.account.permissions is None:
+        return False
+    return not all(_may_send(session, request) for request in _standing_requests(session))
+
+
+def _standing_requests(session: Session) -> Iterator[list[bytes]]:
+    """Yield the requests through which a client gets data without a further permission check."""
+    for kind, name in session.channels:
+        yield [_SUBSCRIBE[kind], name]
+    if session in session.server.monitor.monitors:
+        yield [b"monitor"]
+    if session.tracking is not None:
+        yield [b"client", b"tracking", b"on"]
+    if session.import_source:
+        yield [b"client", b"import-source", b"on"]
+    if session.is_replica and not _may_send(session, [b"sync"]):
+        # Both commands give the same data.
+        yield [b"psync", b"?", b"-1"]
+
+
+def _may_send(session: Session, request: list[bytes]) -> bool:
+    entry, permissions = session.server.table.resolve(request), session.account.permissions
+    if entry is None:
+        return False
+    if not session.authenticated:
+        return session.server.sentinel.is_public(entry, request)
+    return permissions is None or permissions.denial(entry, request, session.store.name) is None
 
 
 def _password_matches(user: User, password: bytes) -> bool:

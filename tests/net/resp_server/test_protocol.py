@@ -17,6 +17,7 @@ from twisted.internet.testing import StringTransport
 from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.output_buffer import _unsent_bytes
 from hypercache.net.resp_server.protocol import ClientFactory
+from hypercache.resp.external_replicas import Handshake
 from hypercache.roles.wiring.stats import ProcessStats, client_info
 from tests.net.client_port import FULL, bulk, client_factory, request
 from tests.net.sockets import Remote, Sockets, plain_and_tls, turns, until, write_certificate
@@ -519,3 +520,28 @@ def test_killed_client_is_not_listed() -> None:
     assert wire.aborted
     assert answers.value().startswith(b":1\r\n")
     assert answers.value().count(b"id=") == 1
+
+
+@pytest.mark.parametrize("event", ["release", "time limit", "new client"])
+def test_killed_client_waits_for_held_replies_within_limits(event: str) -> None:
+    clock = Clock()
+    factory = client_factory(clock, clock.seconds, max_clients=1)
+    client, wire = connected(factory)
+    release = client.session.hold_output()
+    client.dataReceived(request(b"SUBSCRIBE", b"a"))
+    client.kill()
+    clock.advance(9.9)
+    assert (len(factory), wire.disconnecting) == (0, False)
+    {"release": release, "time limit": lambda: clock.advance(0.2), "new client": lambda: connected(factory)}[event]()
+    assert wire.disconnecting
+    assert wire.value() == (b"*3\r\n" + bulk(b"subscribe") + bulk(b"a") + b":1\r\n" if event == "release" else b"")
+
+
+@pytest.mark.parametrize("command", [(b"RESET",), (b"AUTH", b"reader", b"")])
+def test_replica_stream_ends_with_the_login_that_allowed_it(command: tuple[bytes, ...]) -> None:
+    factory = client_factory(Clock())
+    client, wire = connected(factory)
+    client.dataReceived(b"ACL SETUSER reader on nopass +@read ~*\r\nACL SETUSER default off\r\n")
+    client.session.replica = Handshake(is_attached=True)
+    client.dataReceived(request(*command))
+    assert (client.is_writable, wire.disconnecting) == (False, True)

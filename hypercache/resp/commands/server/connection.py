@@ -246,4 +246,6 @@ def quit_(session: Session, args: list[bytes]) -> bytes:
 )
 def reset(session: Session, args: list[bytes]) -> bytes:
     session.reset()
+    # A replica's stream continues.
+    session.server.users.review(session)
     return simple(b"RESET")
