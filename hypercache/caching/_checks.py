@@ -5,7 +5,8 @@ function receives, and that `Verdict` chooses the keys of the shape from then on
 `Proof`, so that another process can use it without a computation of its own.
 
 An argument is *hidden* if ``ignore`` or ``key`` may leave it out of the key. If a decorator moves the arguments, the wrong one
-would be left out.
+would be left out. A decorator may do so for only some calls of a shape. So if its code shows a choice, each value of the hidden
+arguments is a shape of its own. And as long as a shape has room for an inserted argument, each of its computations is observed.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ import sys
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from inspect import BoundArguments, Parameter
 from typing import Any, Final, NamedTuple
 
 from .identity._watching import watchable, watching
 from .identity.origins import TRAILER_BYTES, mark_in, trailer_of
-from .identity.signatures import signature_of
+from .identity.values import canonical
 from .keys import RECEIVERS, CallKeys, is_same
 from .limits import CALL_SHAPES_MAX_COUNT
 from .statistics import log
@@ -54,7 +55,7 @@ class Proof(NamedTuple):
     """The changes to a call that were ruled out when its value was computed, or that a call needs to have ruled out."""
 
     changes: int  # 32 bits: the lowest for reordering the positional arguments, and one for replacing each omitted default
-    hidden_type: int  # a hash of the type of the first hidden argument, by which a decorator may decide to supply it; or 0
+    hidden_type: int  # a hash of the first hidden argument's type or value, by which a decorator may decide to supply it; or 0
 
     def covers(self, other: Proof) -> bool:
         """Return whether decorators that passed on this call are believed to pass on the other."""
@@ -84,14 +85,24 @@ class _Shape:
     fits_one_more: bool  # positional argument, so that a decorator could insert one
     needed: Proof  # by a call, to use a value
     proof: Proof | None  # for their values; None if a value without one is as good
-    verdict: Verdict | None  # it never changes once it is known
+    verdict: Verdict | None  # once it is known, it can only change to MOVED
     is_proven: bool = False  # by a stored value
     was_called: bool = False  # and not only passed to `key` or `invalidate`
+    is_watchable: bool = True  # until a computation returns without having been observed
+    by_value: dict[str, _Shape] = field(default_factory=dict)  # they replace this shape if a decorator makes a choice
+    general: _Shape | None = None  # the shape that this one replaces
 
     @property
     def unobserved(self) -> Verdict:
         """The verdict that is safe if the function was not seen to receive the arguments."""
         return Verdict.MOVED if self.fits_one_more and self.hidden else Verdict.DEFAULTS if self.omitted else Verdict.PASSED
+
+    def settle(self, verdict: Verdict) -> None:
+        """Record a verdict. One moved call overrules any number that were passed on."""
+        if verdict is Verdict.MOVED:
+            self.verdict = (self.general or self).verdict = verdict
+        elif self.verdict is None:
+            self.verdict = verdict
 
 
 class CheckedKeys:
@@ -100,7 +111,6 @@ class CheckedKeys:
     def __init__(self, keys: CallKeys) -> None:
         self.keys: Final = keys
         self.function: Final = watchable(keys.observed)
-        self.signature: Final = None if self.function is None else signature_of(self.function, follow_wrapped=False)
         self.defaults: Final = keys.keyed_defaults
         self._hidden = keys.hidden
         self.hides: Final = bool(self._hidden)
@@ -112,11 +122,20 @@ class CheckedKeys:
         kind = type(args[self._first]) if len(args) > self._first else None
         name = (len(args), kind, *kwargs) if kwargs else (len(args), kind)
         if (shape := self._shapes.get(name)) is None:
-            shape = self._new_shape(args, kwargs)
-            return self._shapes.setdefault(name, shape) if len(self._shapes) < CALL_SHAPES_MAX_COUNT else shape
-        return shape
+            shape = _remember(self._shapes, name, self._new_shape(args, kwargs))
+        if not (self.keys.is_conditional and shape.verdict is None and shape.unobserved is Verdict.MOVED):
+            return shape
+        # A key function hides all positions, but is written for the first to be supplied.
+        deciding = [args[each] for each in shape.hidden[: 1 if self.keys.has_key_function else None]]
+        text = ",".join(map(_value_or_type, deciding))
+        if (special := shape.by_value.get(text)) is None:
+            special = _remember(shape.by_value, text, self._new_shape(args, kwargs, text))
+            special.general = shape
+            if text not in shape.by_value:
+                self.warn(shape)
+        return special
 
-    def _new_shape(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> _Shape:
+    def _new_shape(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], hidden_text: str = "") -> _Shape:
         hidden = [each for each in self._hidden if each < len(args)]
         if (call := self.keys.assign(args, kwargs)) is None:
             return _Shape(False, [], hidden, False, Proof(0, 0), None, Verdict.MOVED)
@@ -124,7 +143,7 @@ class CheckedKeys:
         bits = sum({1 << min(index, 31) for index, each in enumerate(self.defaults, 1) if each in omitted})
         count = len(args) - (next(iter(call.arguments), None) in RECEIVERS)
         fits_one_more = self.keys.assign((None, *args), kwargs) is not None
-        hidden_type = zlib.crc32(type(args[hidden[0]]).__qualname__.encode()) if hidden else 0
+        hidden_type = zlib.crc32((hidden_text or type(args[hidden[0]]).__qualname__).encode()) if hidden else 0
         needed = Proof(bits | (count > 1), hidden_type if fits_one_more else 0)
         # If all arguments are in the key, ``f(7)`` vouches for the order of ``f(7, "en")``.
         proof: Proof | None = Proof(bits | (count > (1 if self.hides else 0)), hidden_type)
@@ -135,7 +154,9 @@ class CheckedKeys:
     def trusted_key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the key of a call, if any value under it is the call's own. Raises `UncheckedCallError` otherwise."""
         kind = type(args[self._first]) if len(args) > self._first else None  # as in `_shape`, whose call would slow down a hit
-        shape = self._shapes.get((len(args), kind, *kwargs) if kwargs else (len(args), kind)) or self._shape(args, kwargs)
+        shape = self._shapes.get((len(args), kind, *kwargs) if kwargs else (len(args), kind))
+        if shape is None or shape.by_value:
+            shape = self._shape(args, kwargs)
         verdict = shape.verdict
         if shape.is_proven if verdict is None else verdict is _PASSED:
             return self.keys.key(args, kwargs)
@@ -214,6 +235,16 @@ class CheckedKeys:
         return Check(self, shape)
 
 
+def _remember(shapes: dict[Any, _Shape], name: object, shape: _Shape) -> _Shape:
+    return shapes.setdefault(name, shape) if len(shapes) < CALL_SHAPES_MAX_COUNT else shape
+
+
+def _value_or_type(value: object) -> str:
+    with suppress(Exception):  # nothing about an ignored argument may fail a call
+        return canonical(value)
+    return type(value).__qualname__
+
+
 class Check:
     """Finds the right key of one call."""
 
@@ -226,6 +257,10 @@ class Check:
         """Whether the verdict was known when the call began."""
         self.is_trusted: Final = self.is_settled or shape.is_proven
         """Whether any value under `first_key` is the call's own."""
+        self.first_verdict: Final = shape.verdict or Verdict.PASSED
+        """The verdict of `first_key`."""
+        self.is_refuted = False
+        """Whether a computation has shown that `first_key` is another call's."""
 
     @property
     def proof(self) -> Proof | None:
@@ -234,12 +269,12 @@ class Check:
 
     def first_key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the key to read."""
-        return self._owner.key_for(self.verdict or Verdict.PASSED, self._shape, args, kwargs)
+        return self._owner.key_for(self.first_verdict, self._shape, args, kwargs)
 
     def keys(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[Verdict, str]:
         """Return the keys that the call may have."""
         if self.is_settled:
-            return {self.verdict or Verdict.PASSED: self.first_key(args, kwargs)}
+            return {self.first_verdict: self.first_key(args, kwargs)}
         return self._owner.candidates(self._shape, args, kwargs)
 
     @property
@@ -250,38 +285,43 @@ class Check:
     def adopt(self, verdict: Verdict, data: bytes) -> None:
         """Follow the verdict under which another call has stored a value, if that call was like this one."""
         if self._shape.verdict is None and (verdict is Verdict.MOVED or self._is_covered(_proof_in(data, ()))):
-            self._shape.verdict = verdict
+            self._shape.settle(verdict)
 
     @contextmanager
     def running(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Iterator[None]:
         """Observe the function while its decorators run with these arguments, and set `verdict`."""
         owner, shape = self._owner, self._shape
-        if shape.verdict is not None:
-            self.verdict = shape.verdict
+        known = self.first_verdict if self.is_settled else shape.verdict
+        if known is Verdict.MOVED or (known is not None and not (shape.unobserved is Verdict.MOVED and shape.is_watchable)):
+            self.verdict = known
             yield
             return
         observation, has_returned = _Observation(owner, shape, args, kwargs), False
         try:
-            with nullcontext() if owner.function is None else watching(owner.function, observation):
+            with nullcontext() if owner.function is None else watching(owner.function, observation, may_replace=known is None):
                 yield
             has_returned = True
         finally:
             seen = observation.verdicts
+            shape.is_watchable = bool(seen) or not has_returned
             self.verdict = max(seen, default=Verdict.PASSED if shape.is_proven else shape.unobserved)
+            if known is not None and not (seen == {Verdict.MOVED} and observation.has_moves):
+                self.verdict = known
+            self.is_refuted = bool(seen) and self.verdict is not self.first_verdict
             if self.verdict is Verdict.MOVED:
                 is_certain = len(seen) == 1 and observation.has_changes
                 if seen or has_returned:
                     owner.warn(shape)
             else:  # equal arguments would not show that they were reordered
                 is_certain = (len(seen) == 1 or (has_returned and not seen)) and len(set(map(id, args))) == len(args)
-            if is_certain and shape.verdict is None:
-                shape.verdict = self.verdict
+            if is_certain:
+                shape.settle(self.verdict)
 
     def accepts(self, data: bytes, tags: Sequence[bytes]) -> bool:
         """Return whether the call may use a value with this trailer or these tags."""
         is_covered = self._is_covered(proof := _proof_in(data, tags))
         self._shape.is_proven |= is_covered and (proof is not None or not self._owner.hides)
-        return is_covered
+        return is_covered or Verdict.PASSED in (self.verdict, self._shape.verdict)
 
     def _is_covered(self, proof: Proof | None) -> bool:
         if proof is None:  # it may also be the value of an earlier release
@@ -306,20 +346,13 @@ class _Observation:
         self._positional = _by_place(positional)
         self._expected: dict[object, Any] = {name: each.default for name, each in call.signature.parameters.items()}
         self._expected |= _by_place(call)
-        self._is_complete = False
+        self.has_moves = False  # whether a positional argument has arrived in another place instead of its own
         self.has_changes = False  # whether a positional argument has not arrived; otherwise a move may be a coincidence
         self.verdicts: set[Verdict] = set()
 
-    def __call__(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_own: bool) -> None:
-        if self._is_complete or self._owner.signature is None:
-            return
-        with suppress(Exception):  # a signature or a `__cache_key__` must not fail the function
-            call = self._owner.signature.bind(*args, **kwargs)
-            call.apply_defaults()
-            verdict = self._verdict(_by_place(call), is_own=is_own)
-            if verdict is not None:
-                self.verdicts = {verdict} if is_own else self.verdicts | {verdict}
-                self._is_complete = is_own
+    def __call__(self, received: dict[object, Any], *, is_own: bool) -> None:
+        if (verdict := self._verdict(received, is_own=is_own)) is not None:
+            self.verdicts = {verdict} if is_own else self.verdicts | {verdict}
 
     def _verdict(self, received: dict[object, Any], *, is_own: bool) -> Verdict | None:
         """Return None if the function has probably received the arguments of another call."""
@@ -331,6 +364,7 @@ class _Observation:
             unexpected = {each for each in unexpected if type(each) is int or (each in self._expected and each not in ignored)}
         self.has_changes |= bool(changed)
         if not {id(received[each]) for each in unexpected}.isdisjoint(map(id, passed.values())):
+            self.has_moves |= any(received[each] is passed[place] for each in unexpected for place in changed)
             return Verdict.MOVED
         if changed and not is_own:
             return None

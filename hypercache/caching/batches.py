@@ -44,7 +44,9 @@ class _BatchCall(FunctionCall):
 
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """Run the function for the ids of these items."""
-        name, results = self.cache.keys.name, await self._run(*self.with_ids([item.argument for item in items]))
+        name, arguments = self.cache.keys.name, self.with_ids([item.argument for item in items])
+        with self._observed(*arguments):
+            results = await self.kind.run(self.cache.function, *arguments)
         if not isinstance(results, Mapping):
             raise TypeError(f"{name} must return a mapping from id to result, not a {type(results).__qualname__}")
         values = [results.get(item.argument, ABSENT) for item in items]

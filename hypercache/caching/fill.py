@@ -49,6 +49,7 @@ from .transports import (
 ABSENT: Final[Any] = object()
 """The value of an id that a batch function has left out of its result."""
 _ABSENT_DATA: Final = b"\x00hypercache:absent\x00"
+_ANY_TTL_MS: Final = 1 << 52
 _SERIALIZER_FAILED: Final = "%s is not cached, because the serializer or the ttl function has raised %s"
 _RETURNED_COROUTINE: Final = "%s is not cached, because it is a coroutine (%s); put @cached directly above the async def"
 _CACHE_FAILED: Final = "the cache has failed for %s, so values are computed without it: %s"
@@ -227,9 +228,29 @@ class Batch:
                 item.watch = self._computations.watch(item.key)
         if old:
             end_abandoned_refreshes()
-        if unreadable := _in_state(State.FETCH, items):
-            await self._requests.run([("DEL", item.key) for item in unreadable])
+        if unusable := _in_state(State.FETCH, items):
+            await self._replace(unusable)
         await self._release(_in_state(State.DONE, items))
+
+    async def _replace(self, items: list[Item]) -> None:
+        """Get leases on keys whose values the call cannot use. Other calls may need those values until there are new ones."""
+        deleted = [item for item in items if not item.is_replacing]
+        kept = [item for item in items if item.is_replacing]
+        replies = await self._requests.run([(FETCH, item.key, self._policy.lease_ms, "STALE", _ANY_TTL_MS) for item in kept])
+        for item, reply in zip(kept, replies, strict=True):
+            if isinstance(reply, Exception):
+                self._classify(item, reply, is_expired=False)
+                continue
+            status, data, token = reply
+            item.token, item.event = token or item.token, "miss"
+            if status == b"hit":  # a value without a TTL is never leased
+                deleted.append(item)
+            elif data == item.old_data or time.monotonic() > self._give_up_at:
+                item.state = State.WAIT if item.token is None else State.COMPUTE
+        for item in deleted:
+            item.state, item.was_deleted = State.COMPUTE if item.was_deleted else State.FETCH, True
+        await self._requests.run([("DEL", item.key) for item in _in_state(State.FETCH, deleted)])
+        await self._release(_in_state(State.FETCH, kept))
 
     def _takes_trailer(self, data: bytes) -> bool:
         """Return whether earlier releases could read a value with a trailer. Otherwise its marks are tags."""
@@ -265,7 +286,7 @@ class Batch:
             item.state = State.SHARE
             return
         status, data, _ = reply
-        item.old_data = data
+        item.old_data, item.is_replacing = data, False
         is_paused = data is not None and time.monotonic() < self._transport.shared.retry_at.get(item.key, -math.inf)
         if status == b"hit":
             if self._load(item, data, item.event or "hit"):
@@ -281,7 +302,7 @@ class Batch:
         return self._policy.background and not self._transport.shared.refreshes_in_caller
 
     def _load(self, item: Item, data: bytes, event: Event) -> bool:
-        """Give an item a stored value. If that is unreadable or another function's, return False and have the key deleted, once."""
+        """Give an item a stored value. If that is unreadable or may be another's, return False and have it replaced."""
         if item.is_foreign:
             _clashes.warn(_NAME_CLASH, item.key)
         elif not item.is_unproven:
@@ -293,7 +314,7 @@ class Batch:
             else:
                 item.state, item.event = State.DONE, event
                 return True
-        item.state, item.was_deleted = State.COMPUTE if item.was_deleted else State.FETCH, True
+        item.state, item.is_replacing = State.FETCH, item.is_foreign or item.is_unproven
         return False
 
     def _tolerate(self, item: Item, error: Exception, message: str = _CACHE_FAILED) -> None:
@@ -346,7 +367,9 @@ class Batch:
                 item.state = State.COMPUTE
                 return
             data = await self._transport.result(other.data, max(0, min(other.deadline, self._give_up_at) - time.monotonic()))
-        item.is_foreign = item.is_unproven = False
+        check, item.is_foreign = self._check, False
+        is_checked = check is None or check.is_trusted or data is None or not item.is_assumed
+        item.is_unproven = not is_checked and check is not None and not check.accepts(b"", other.proof_tags)
         if data is None:
             item.state = State.SHARE if time.monotonic() < self._give_up_at else State.COMPUTE
         elif not self._load(item, data, "miss"):
@@ -394,7 +417,8 @@ class Batch:
         await self._release(failed)
         for item in failed:
             assert item.watch is not None
-            if (error := item.watch.error) is None:
+            # Only its own computation can show that a call may fall back on an unproven value.
+            if (error := item.watch.error) is None or item.is_unproven:
                 item.state = State.COMPUTE
             elif not (self._policy.stale_if_error_ms and await self._fall_back([item])):
                 raise error.with_traceback(item.watch.traceback)
@@ -466,6 +490,8 @@ class Batch:
             return
         moved = {item: keys.get(verdict, "") for item, keys in candidates.items() if keys.get(verdict) != item.key}
         tokens = {item: item.spares.pop(key) for item, key in moved.items() if key in item.spares and not has_failed}
+        for item in moved if self._check.is_refuted else ():
+            item.old_data = None
         self._abandon(list(moved))
         await self._release(list(moved))
         for item, token in tokens.items():
@@ -475,7 +501,11 @@ class Batch:
         await self._disown_if_changed(items)
         call, check, began = self._call, self._check, time.monotonic()
         # The keys are derived first, because the function may change its arguments.
-        candidates = {item: check.keys(*call.arguments(item)) for item in items} if call and check and not check.is_settled else {}
+        candidates = {
+            item: {check.first_verdict: item.key} if check.is_settled else check.keys(*call.arguments(item))
+            for item in items
+            if call and check
+        }
         try:
             with running(item.computation for item in items if item.computation is not None):
                 values = await self._function(items)
@@ -501,7 +531,8 @@ class Batch:
         try:
             values = await self._compute(items)
         except Exception as error:
-            if not (self._policy.stale_if_error_ms and await self._fall_back(items)):
+            may_fall_back = self._policy.stale_if_error_ms or all(item.is_replacing for item in items)
+            if not (may_fall_back and await self._fall_back(items)):
                 raise
             self._recorder.warn("returning the old value of %s, because the function has raised %s", items[0].key, error)
         else:
@@ -593,6 +624,8 @@ class Batch:
         for item in items:
             if item.computation is not None:
                 item.computation.ended_at = time.monotonic()
+                if self._check is not None and self._check.proof is not None:
+                    item.computation.proof_tags = self._check.proof.tags
         try:
             prepared = {item: self._prepare(item, value) for item, value in zip(items, values, strict=True)}
         except Exception as error:
@@ -646,7 +679,8 @@ class Batch:
         takes_trailer = self._takes_trailer(data)
         # The origin comes last, where release 0.5.0 looks for it.
         origin = self._origin if self._origin is not None and self._origin.is_marking else None
-        for marks in (None if self._check is None else self._check.proof, origin):
+        origin_marks = None if origin is None else origin.marks_for(*(self._call.arguments(item) if self._call else ((), {})))
+        for marks in (None if self._check is None else self._check.proof, origin_marks):
             if marks is not None and takes_trailer:
                 data += marks.trailer
             elif marks is not None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial, update_wrapper
 from time import monotonic
@@ -69,11 +69,11 @@ class FunctionCall:
 
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """Run the function."""
-        return [await self._run(self.args, self.kwargs)]
+        with self._observed(self.args, self.kwargs):
+            return [await self.kind.run(self.cache.function, self.args, self.kwargs)]
 
-    async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        with nullcontext() if self.check is None else self.check.running(args, kwargs):
-            return await self.kind.run(self.cache.function, args, kwargs)
+    def _observed(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AbstractContextManager[None]:
+        return nullcontext() if self.check is None else self.check.running(args, kwargs)
 
     def is_unchanged(self, item: Item) -> bool:
         """Return whether the arguments still have an item's key."""
@@ -115,25 +115,25 @@ class FunctionCache:
     def connect(self, kind: type[Transport]) -> Transport:
         """Return the transport for the current client."""
         transport, client = self._last_transport, resolve(self._client)
-        if transport is None or transport.client is not client:
-            if self.keys.origin is not None:
-                self.keys.origin.settle()
-            transport = self._last_transport = kind(client, self.shared)
-        return transport
+        return kind(client, self.shared) if transport is None or transport.client is not client else transport
 
     def transport(self, kind: type[Transport]) -> Transport | None:
-        """Like `connect`, but return None if a client factory fails and the policy tolerates that."""
+        """Like `connect`, for a call. Return None if a client factory fails and the policy tolerates that."""
         transport = self._last_transport
         if transport is not None and transport.client is self._client:
             return transport
         try:
-            return self.connect(kind)
+            transport = self.connect(kind)
         except (RedisError, RedisClusterException) as error:
             self.shared.recorder.record("error")
             if not self._policy.fail_open:
                 raise
             self.shared.recorder.warn("%s runs without the cache, because there is no client: %s", self.keys.name, error)
             return None
+        if transport is not self._last_transport and self.keys.origin is not None:
+            self.keys.origin.settle(transport.client)
+        self._last_transport = transport
+        return transport
 
     def check_class(self, wrapper: object, args: tuple[Any, ...]) -> None:
         """Raise TypeError if these are the arguments of a class method without its class."""
@@ -194,8 +194,8 @@ class FunctionCache:
         """Return the check of a call, if the function needs one."""
         return None if self.checked is None else self.checked.check(args, kwargs)
 
-    async def _call_unchecked(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Like `call`, if it is not known yet whether a value under the call's key is its own."""
+    def _call_unchecked(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
+        """Like `call`, if it is not known yet whether a value under the call's key is its own. It adds no frame to a recursion."""
         began, check = monotonic(), self.check_of(args, kwargs)
         assert check is not None
         try:
@@ -205,8 +205,8 @@ class FunctionCache:
         else:
             transport = self.transport(kind)
         if transport is None:
-            return await kind.run(self.function, args, kwargs)
-        return await self._fill(transport, key, None, began, args, kwargs, check)
+            return kind.run(self.function, args, kwargs)
+        return self._fill(transport, key, None, began, args, kwargs, check)
 
     async def _fill(
         self,

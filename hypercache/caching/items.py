@@ -49,6 +49,7 @@ class Item:
     is_unproven: bool = False  # the value that was read last does not show that decorators pass on calls like this one
     is_assumed: bool = True  # the key is the first that was tried; see `_checks`
     spares: dict[str, bytes] = field(default_factory=dict)  # the leases on the other keys that the result may belong under
+    is_replacing: bool = False  # it would use the stored value, if that were known to be its own
 
 
 Compute = Callable[[list[Item]], Awaitable[Sequence[Any]]]

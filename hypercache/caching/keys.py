@@ -74,6 +74,8 @@ class CallKeys:
         self._declared = {supplied} if isinstance(supplied, str) else set(supplied or ())
         accepted = self._accepted_by(function) if supplied is None else self._declared_by(function)
         self._signature, self._change = accepted.signature, accepted.change
+        self.is_conditional: Final = accepted.is_conditional
+        self.has_key_function: Final = key is not None
         self.observed: Final = accepted.source if accepted.is_assumed else None
         """The function that is assumed to get the arguments in their positions. `_checks` verifies that."""
         self.signature: Final = self._reported if self._change is Change.UNKNOWN else self._signature
@@ -125,9 +127,9 @@ class CallKeys:
             return accepted
         positional = {name for name in reported if self._reported.parameters[name].kind in POSITIONAL}
         meant = self._ignored & positional if self._key is None else {*own[:1]} & {*reported[:1]}
-        if meant - {*taken}:
+        if meant - {*taken} or (meant and accepted.is_conditional and taken[:1] == reported[:1]):
             self.is_doubtful = True
-            return Accepted(self._reported, layers(function)[-1], is_assumed=True)
+            return Accepted(self._reported, layers(function)[-1], is_assumed=True, is_conditional=accepted.is_conditional)
         return accepted._replace(is_assumed=False)
 
     def _split_instances(self, function: Any, instances: Mapping[str, object]) -> tuple[tuple[object, ...], tuple[object, ...]]:

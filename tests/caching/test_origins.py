@@ -204,11 +204,71 @@ USES = {
         "IS_WEB and shop.owner",
     ),
     "counter": (f"counts = dict(a=0)\ndef get():\n counts['a'] += 1\n return {ENVIRON}", "get()", "IS_WEB and get()"),
+    "deep attribute": (f"N = types.SimpleNamespace\nconfig = N(a=N(b=N(owner={ENVIRON})))", "config.a.b.owner", ""),
+    "namespace filled later": ("config = types.SimpleNamespace()", "config.owner", f"config.owner = {ENVIRON}"),
+    "large": (f"rows = [{ENVIRON}] * 2000", "rows[0]", ""),
+    "chosen function": (f"def shop(): return 'shop'\ndef billing(): return 'billing'\nget = globals()[{ENVIRON}]", "get()", ""),
+    "special method": (f"class Rows:\n def __getitem__(self, _): return {ENVIRON}\nrows = Rows()", "rows[0]", ""),
+    "dataclass with a counter": (
+        f"""from dataclasses import dataclass, field
+@dataclass
+class Shop:
+    owner: str
+    calls: int = field(default_factory=int)
+    def get(self):
+        self.calls += 1
+        return self.owner
+shop = Shop({ENVIRON})""",
+        "shop.get()",
+        "IS_WEB and shop.get()",
+    ),
+    "named tuple and enum": (
+        f"import enum, typing\nclass Kind(enum.Enum): A = 1\nclass Row(typing.NamedTuple): owner: str\nrow = Row({ENVIRON})",
+        "Kind.A.value and row.owner",
+        "",
+    ),
+    "decorated helper": (f"@functools.cache\ndef get():\n import json\n return json.loads(json.dumps({ENVIRON}))", "get()", ""),
+    "assigned after an invalidation": ("owner = None", "owner", f"IS_WEB and load.invalidate()\nowner = {ENVIRON}"),
+    "client of the cache": ("other = redis.Redis(port=int(sys.argv[1]))", f"other.ping() and {ENVIRON}", ""),
+}
+DATABASE = f"""import sqlite3
+db = sqlite3.connect('own.db')
+db.executescript(f"CREATE TABLE t AS SELECT '{{{ENVIRON}}}'")
+Path('own.txt').write_text({ENVIRON})
+def row(connection): return connection.execute('SELECT * FROM t').fetchone()[0]
+"""
+CACHE = "cached(redis.Redis(port=int(sys.argv[1])), ttl=600, ignore='given')"
+INCOMPARABLE = {
+    "connection": ("", "row(db)", ""),
+    "nested": ("config = dict(all=[types.SimpleNamespace(one=db)])", "row(config['all'][0].one)", ""),
+    "bound method": ("run = db.execute", "run('SELECT * FROM t').fetchone()[0]", ""),
+    "opened by the call": ("", "row(sqlite3.connect('own.db'))", ""),
+    "imported by the call": ("def get():\n from sqlite3 import connect\n return connect('own.db')", "row(get())", ""),
+    "thread-local": ("import threading\nlocal = threading.local()\nlocal.one = db", "row(local.one)", ""),
+    "file": ("", "open('own.txt').read()", ""),
+    "relative path": ("path = Path('own.txt')", "path.read_text()", ""),
+    "computed variable": ("", "os.environ.get('owner'.upper())", ""),
+    "other Redis database": (
+        f"other = redis.Redis(port=int(sys.argv[1]), db=1 + IS_WEB)\nother.set('a', {ENVIRON})",
+        "other.get('a').decode()",
+        "",
+    ),
     "lazy object": (
         "class Lazy:\n __class__ = property(lambda self: print('loaded'))\nobjects = [Lazy()]",
         f"objects and {ENVIRON}",
         "",
     ),
+    "closure": ("", "0", f"def make(held):\n def get(given=0): return row(held)\n return get\nload = {CACHE}(make(db))"),
+    "function attribute": ("def get(): return get.one\nget.one = db", "row(get())", ""),
+    "singledispatch": ("get = functools.singledispatch(lambda _: 0)\nget.register(int, lambda _: row(db))", "get(1)", ""),
+    "table of paths": ("paths = {1: ROOT.parent / 'own.txt'}", "paths[1].read_text()", ""),
+    "class as an argument": (
+        "class Model: objects = db",
+        "0",
+        f"@{CACHE}\ndef get(model, given=0): return row(model.objects)\nload = get.__get__(Model)",
+    ),
+    "ignored default": ("", "0", f"def get(given=db): return row(given)\nload = {CACHE}(get)"),
+    "ignored argument": ("", "0", f"@{CACHE}\ndef get(given): return row(given)\nload = get.__get__(db)"),
 }
 
 
@@ -228,6 +288,12 @@ def deploy_copy(node: NodeProcess, client: redis.Redis, tmp_path: Path, monkeypa
 def test_setting_separates_copies_and_state_does_not(deploy_copy: Any, use: tuple[str, ...]) -> None:
     results = [deploy_copy(*each, *use) for each in (("web", "shop"), ("worker", "shop"), ("other", "billing"))]
     assert results == [["shop", "1"], ["shop", "0"], ["billing", "1"]]
+
+
+@pytest.mark.parametrize("use", INCOMPARABLE.values(), ids=INCOMPARABLE)
+def test_what_cannot_be_compared_separates_copies(deploy_copy: Any, use: tuple[str, ...]) -> None:
+    results = [deploy_copy(*each, DATABASE + use[0], *use[1:]) for each in (("web", "shop"), ("other", "billing"))]
+    assert results == [["shop", "1"], ["billing", "1"]]
 
 
 def test_directory_within_a_setting_separates_copies_if_the_function_names_it(deploy_copy: Any) -> None:
@@ -441,6 +507,10 @@ def test_old_value_of_another_closure_does_not_replace_an_exception(client: redi
     client.expire(ann() and ann.key(), 100)
     with pytest.raises(KeyError):
         create("bob")()
+    client.expire(ann.key(), 200)
+    with pytest.raises(KeyError):
+        create("bob")()
+    assert (ann(), ann.cache_stats().hits) == ("ann", 1)
 
 
 class Site:

@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
 import inspect
 import json
 import logging
 import marshal
-import os
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache, partial, update_wrapper, wraps
 from itertools import cycle, product
-from types import FunctionType, SimpleNamespace
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache import cached, cached_batch
-from hypercache.caching.identity._watching import watching
 from tests.caching.support import active_leases, commands
 from tests.caching.test_identity import HIDDEN, OBSCURE, PASSING_ON, Proxy, Supplying, history, passing, wrapping
 from tests.conftest import wait_until
@@ -289,15 +286,6 @@ def test_compiler_below_gets_the_code_of_the_function(client: redis.Redis) -> No
         assert cached(client, ttl=60, name="f")(wrapped)("db", "ann") == code.co_code
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_forked_process_gets_the_code_of_a_watched_function_back() -> None:
-    code = invoices.__code__
-    with watching(invoices, lambda args, kwargs, is_own: None):
-        if (pid := os.fork()) == 0:
-            os._exit(0 if invoices.__code__ is code else 1)
-    assert (os.waitpid(pid, 0)[1], invoices.__code__) == (0, code)
-
-
 def test_single_positional_argument_does_not_show_that_the_order_is_kept(client: redis.Redis) -> None:
     function = cached(client, ttl=60, ignore="db")(CHANGING["reordering"](history))
     assert [function("r1", user=2), function("r2", 2)] == [(2, 1), ("r2", 1)]
@@ -376,33 +364,6 @@ def test_invalidation_with_missing_arguments_is_refused_once_calls_are_known_to_
         function.invalidate("u")
 
 
-def test_watched_function_can_be_pickled_by_value() -> None:
-    with watching(invoices, lambda args, kwargs, is_own: pytest.fail("the copy reports its calls")):
-        constants = copy.deepcopy(invoices.__code__.co_consts)  # as cloudpickle treats them
-        assert FunctionType(invoices.__code__.replace(co_consts=constants), {})("db", "u", 2) == ("u", 2)
-
-
-def test_watched_function_looks_and_works_as_before() -> None:
-    held, seen = 7, []
-
-    def plain(a: int, /, b: int = 2, *rest: int, c: int = 3, **more: int) -> Any:
-        return a, b, rest, c, more, held
-
-    async def coroutine(a: int, *, c: int = 3) -> Any:
-        return a, c, held
-
-    def generator(a: int) -> Any:
-        yield a, held
-
-    for function, run in ((plain, unread), (coroutine, asyncio.run), (generator, list)):
-        code, before = function.__code__, (run(function(1)), inspect.signature(function), inspect.getsource(function))
-        with watching(function, lambda args, kwargs, is_own: seen.append((args, kwargs, is_own))):
-            assert (run(function(1)), inspect.signature(function), inspect.getsource(function)) == before
-            assert inspect.iscoroutinefunction(function) is (function is coroutine)
-        assert function.__code__ is code
-    assert seen == [((1, 2), {"c": 3}, True), ((1,), {"c": 3}, True), ((1,), {}, True)]
-
-
 @OPTIONS
 def test_doubtful_argument_without_a_key_bypasses_the_cache(client: redis.Redis, options: dict[str, Any]) -> None:
     async def later(db: Any, user: Any, page: int = 1) -> Any:
@@ -452,3 +413,116 @@ READ = {
 def test_wrapper_that_is_seen_to_pass_its_arguments_on_is_not_doubted(wrap: Any, options: dict[str, Any]) -> None:
     key = cached(ttl=1, **options)(wrap(invoices)).key
     assert key("r1", "u") == key(object(), "u") != key("r1", "v")
+
+
+# Decorators that supply an argument unless the caller has passed it
+
+DATABASES = ("main", "replica")
+
+
+def completed(args: Any) -> Any:
+    return args if args[0] in DATABASES else ("main", *args)
+
+
+class Chooser:
+    def run(self, function: Any, args: Any) -> Any:
+        if args[0] not in DATABASES:
+            args = ("main", *args)
+        return function(*args)
+
+
+def written(body: str, parameters: str = "*args") -> Any:
+    scope = {**globals(), "CHOOSER": Chooser()}
+    exec(f"def make(f):\n def wrapper({parameters}):\n  " + body.replace("\n", "\n  ") + "\n return wrapper", scope)
+    return wrapping(scope["make"])
+
+
+CHOOSING = {
+    "assigning": written("if args[0] not in DATABASES: args = ('main', *args)\nreturn f(*args)"),
+    "adding": written("if not any(each in DATABASES for each in args): args = ('main',) + args\nreturn f(*args)"),
+    "two calls": written("return f(*args) if args[0] in DATABASES else f('main', *args)"),
+    "expression": written("return f(*(('main', *args) if args[0] not in DATABASES else args))"),
+    "prefix": written("first = [] if set(args) & set(DATABASES) else ['main']\nreturn f(*first, *args)"),
+    "list": written("given = list(args)\nif given[0] not in DATABASES: given.insert(0, 'main')\nreturn f(*given)"),
+    "partial": written("call = f if args[0] in DATABASES else partial(f, 'main')\nreturn call(*args)"),
+    "helper": written("return f(*completed(args))"),
+    "method": written("return CHOOSER.run(f, args)"),
+    "handed on": written("if args[0] not in DATABASES: args = ('main', *args)\nreturn PLAIN.run(f, *args)"),
+    "named": written("return f(db, *args) if db in DATABASES else f('main', db, *args)", "db, *args"),
+    "same signature": written("return f(db, user, page) if db in DATABASES else f('main', db, user)", "db, user=None, page=1"),
+}
+
+
+@OPTIONS
+@pytest.mark.parametrize("wrap", CHOOSING.values(), ids=CHOOSING)
+def test_call_that_was_passed_on_does_not_vouch_for_other_values(client: redis.Redis, wrap: Any, options: dict[str, Any]) -> None:
+    first, second = (cached(client, ttl=60, name="f", **options)(passing(wrap(history))) for _ in range(2))
+    assert [first("main", 7), first("main", 7), second("main", 7)] == [(7, 1)] * 3
+    assert (first.cache_stats().hits, second.cache_stats().hits) == (1, 1)
+    assert [first("ann", 7), second("bob", 7), first("bob", 7)] == [("ann", 7), ("bob", 7), ("bob", 7)]
+    assert first.invalidate("replica", 7)
+
+
+@OPTIONS
+def test_connections_share_results_above_a_decorator_that_chooses(client: redis.Redis, options: dict[str, Any]) -> None:
+    wrap = written("return f(*args) if type(args[0]) is object else f('main', *args)")
+    function = cached(client, ttl=60, name="f", **options)(wrap(history))
+    assert [function(object(), 7), function(object(), 7), function("ann", 7)] == [(7, 1), (7, 1), ("ann", 7)]
+    assert function.cache_stats().hits == 1
+
+
+@OPTIONS
+def test_move_by_unread_code_overrules_earlier_calls(client: redis.Redis, options: dict[str, Any]) -> None:
+    function = cached(client, ttl=60, name="f", **options)(written("return Chooser().run(f, args)")(history))
+    assert [function("main", "cy"), function("ann", 2), function("bob", 2)] == [("cy", 1), ("ann", 2), ("bob", 2)]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "args = [each.strip() if each else each for each in args]\nreturn f(*args)",
+        "return f(*[each.strip() if each else each for each in args])",
+        "return f(*map(str.strip, args))",
+        "return f(args[0], args[1].strip(), *args[2:])",
+    ],
+)
+def test_conversion_is_no_choice(client: redis.Redis, body: str) -> None:
+    function = cached(client, ttl=60, name="f", ignore="db")(written(body)(history))
+    assert (function("r1", "ann"), function("r2", "ann"), function.cache_stats().hits) == (("ann", 1), ("ann", 1), 1)
+
+
+# Values that a call cannot use yet
+
+
+def rates(client: redis.Redis, wrap: Any, **options: Any) -> list[Any]:
+    """Return a function as two processes have it. The first has stored a value, and then the source has failed."""
+    source = {"USD": 1.1, "GBP": 0.9}
+    functions = [cached(client, ttl=100, name="f", **options)(wrap(lambda currency, to="USD": source[to])) for _ in range(2)]
+    functions[0]("EUR", to="USD")
+    source.clear()
+    return functions
+
+
+@pytest.mark.parametrize("serializer", [pickle, marshal], ids=["trailer", "tag"])
+@pytest.mark.parametrize(
+    ("options", "seconds_left"),
+    [({}, 100), *(({"stale": 100, "stale_if_error": 100, "background": True}, each) for each in (300, 200, 100))],
+)
+def test_failed_call_of_another_form_gets_the_old_value(
+    client: redis.Redis, serializer: Any, options: Any, seconds_left: int
+) -> None:
+    first, second = rates(client, unread_passing, serializer=serializer, **options)
+    client.expire(first.key("EUR"), seconds_left)
+    assert (second("EUR"), active_leases(client), client.exists(first.key("EUR"))) == (1.1, 0, 1)
+
+
+def test_failed_call_with_another_default_neither_gets_nor_deletes_the_old_value(client: redis.Redis) -> None:
+    first, second = rates(client, in_library("unread(f)(*args, **{'to': 'GBP'} | kwargs)"), stale_if_error=100)
+    with pytest.raises(KeyError):
+        second("EUR")
+    assert (first("EUR", to="USD"), active_leases(client)) == (1.1, 0)
+
+
+def test_logging_the_arguments_raises_no_doubt(client: redis.Redis) -> None:
+    _, second = rates(client, passing)
+    assert (second("EUR"), second.cache_stats().computations) == (1.1, 0)

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
 from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ..forking import ProcessState
 from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT, PROGRAM_FILES_MAX_COUNT
@@ -169,7 +169,7 @@ class _Names(ProcessState):
 
     def __init__(self) -> None:
         self.known: dict[str, _Name] = {}
-        self.settings: dict[object, Settings] = {}
+        self.settings: dict[object, tuple[str, Settings]] = {}
         super().__init__()
 
     def _reset(self) -> None:
@@ -177,6 +177,11 @@ class _Names(ProcessState):
 
 
 _names: Final = _Names()
+
+
+class _Marks(NamedTuple):
+    trailer: bytes
+    tags: list[bytes]
 
 
 class Origin:
@@ -189,6 +194,7 @@ class Origin:
         is_ordinary: whether no other process is expected to have another function of this name.
         late: returns the rest of the description at the first call, because it depends on what is assigned later.
         copy_text: returns at the first call a text like ``text`` that is the same in each copy of the program, if there is one.
+        settings: those in ``copy_text``.
     """
 
     def __init__(
@@ -200,22 +206,24 @@ class Origin:
         is_ordinary: bool,
         late: Callable[[], str] | None = None,
         copy_text: Callable[[], str | None] | None = None,
+        settings: Settings | None = None,
     ) -> None:
         self.mark = b""
         self._copy_text = copy_text
+        self._settings = settings
         self._name = name
         self._is_ordinary = is_ordinary
         self._pending: tuple[str, _Outline, Callable[[], str] | None] | None = text, outline, late
         if late is None:
             self._derive_own_mark()
 
-    def settle(self) -> None:
-        """Derive the marks, unless that has been done."""
+    def settle(self, client: object = None) -> None:
+        """Derive the marks, unless that has been done. ``client`` is the cache's."""
         with _names.lock:
             self._derive_own_mark()
             if self._copy_text is not None:
                 copy_text, self._copy_text = self._copy_text, None
-                if (text := copy_text()) is not None:
+                if (text := copy_text()) is not None and (self._settings is None or self._settings.reach_only(client)):
                     self._use([_mark(text + self._rest), self.mark])  # the own mark comes last, where release 0.5.0 looks for it
 
     def _derive_own_mark(self) -> None:
@@ -239,6 +247,12 @@ class Origin:
     def _use(self, marks: list[bytes]) -> None:
         self.tags = [_TAG_PREFIX + each.hex().encode() for each in marks]
         self.mark, self.tag, self.trailer = marks[-1], self.tags[-1], b"".join(map(trailer_of, marks))
+
+    def marks_for(self, args: Iterable[object], kwargs: Mapping[str, object]) -> _Marks:
+        """Return the marks for the result of a call. An argument, even an ignored one, may lead to this copy's own database."""
+        if len(self.tags) > 1 and self._settings is not None and not all(map(self._settings.cover, (*args, *kwargs.values()))):
+            return _Marks(self.trailer[-TRAILER_BYTES:], [self.tag])
+        return _Marks(self.trailer, self.tags)
 
     @property
     def is_marking(self) -> bool:
@@ -294,9 +308,9 @@ def origin_of(function: Any, name: str, key: object, instances: Collection[objec
     module = getattr(function, "__module__", None) or ""
     path = inner.__globals__.get("__file__") if type(inner) is FunctionType else None
     is_local = module in ("__main__", "__mp_main__") or "." not in module or module.partition(".")[0] in _COMMON_PACKAGES
-    copy_text = None
+    settings = copy_text = None
     if is_local and path is not None:
-        copy_text = _copy_text(chain, path, text)
+        settings, copy_text = _copy_text(chain, path, text) or (None, None)
         text += os.path.realpath(path)
     captured = [each for each in inner.__code__.co_freevars if each != "__class__"] if type(inner) is FunctionType else []
     unassigned = [each for each in captured if each not in closure_of(inner)]
@@ -311,10 +325,18 @@ def origin_of(function: Any, name: str, key: object, instances: Collection[objec
     def late() -> str:
         return "".join([*(outline.of(closure_of(inner).get(each)) for each in unassigned), *map(_instance_text, unkeyed)])
 
-    return Origin(name, text, outline, is_ordinary=is_ordinary, late=late if unassigned or unkeyed else None, copy_text=copy_text)
+    return Origin(
+        name,
+        text,
+        outline,
+        is_ordinary=is_ordinary,
+        late=late if unassigned or unkeyed else None,
+        copy_text=copy_text,
+        settings=settings,
+    )
 
 
-def _copy_text(chain: list[Any], path: str, text: str) -> Callable[[], str | None] | None:
+def _copy_text(chain: list[Any], path: str, text: str) -> tuple[Settings, Callable[[], str | None]] | None:
     """See `Origin`. The settings are read now, and again at the first call."""
     inner = chain[-1]
     package = inner.__globals__.get("__package__") or ""
@@ -324,21 +346,22 @@ def _copy_text(chain: list[Any], path: str, text: str) -> Callable[[], str | Non
     # An application may define a closure for each request.
     identity = (id(inner.__globals__), *map(code_of, functions))
     try:
-        settings = _names.settings.get(identity) or Settings(
-            locate(path, package)[1], lambda each: _Outline(()).of(each), functions
-        )
+        first_text, settings = _names.settings.get(identity) or (text, Settings(locate(path, package)[1], chain))
     except Exception:  # noqa: BLE001 - an object that cannot be examined costs only misses
         return None
+    if first_text != text:  # the settings are those of another closure
+        return None
     if len(_names.settings) < PROGRAM_FILES_MAX_COUNT:
-        _names.settings[identity] = settings
+        _names.settings[identity] = text, settings
 
     def read() -> str | None:
         owner = find(inner.__module__, inner.__qualname__.rpartition(".")[0])
         with suppress(Exception):
-            return None if (found := settings.text([*functions, owner])) is None else text + digest + found
+            if (found := settings.text([*chain, owner])) is not None:
+                return text + digest + found
         return None
 
-    return read
+    return settings, read
 
 
 def origin_of_named(function: Any, instances: Mapping[str, object], ignored: Collection[str]) -> Origin | None:

@@ -6,6 +6,7 @@ own calls of that function are read, and those of a helper that it names. What o
 
 from __future__ import annotations
 
+import builtins
 import dis
 import inspect
 import sys
@@ -21,10 +22,13 @@ from ._watching import code_of
 POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _CALLS: Final = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
+_SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
 _SKIPPED: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "PRECALL", "KW_NAMES", "RESUME", "LIST_TO_TUPLE", "CALL_INTRINSIC_1")
 _BINDING: Final = (("ATTRIBUTE", "bind"), ("ATTRIBUTE", "bind_partial"))
 _PASSING_PACKAGES: Final = ("pybreaker", "retrying", "stamina", "tenacity")
 """Their decorators are known to pass the arguments on, which saves the computations that would show it."""
+_LOGGING: Final = frozenset("critical debug error exception format info len log print repr str warning".split())  # noqa: SIM905
+"""The names of functions that only read the arguments that they get."""
 _READING: Final = ("get", "items", "keys", "values", "copy")
 _MODIFYING: Final = frozenset(
     "add append clear discard extend insert pop popitem remove reverse setdefault sort update".split()  # noqa: SIM905
@@ -48,6 +52,7 @@ class Accepted(NamedTuple):
     source: Any  # the callable within it that defines these parameters
     change: Change = Change.NONE  # from the signature that it reports
     is_assumed: bool = False  # whether other code gets the arguments on their way to ``source``, and is assumed to pass them on
+    is_conditional: bool = False  # whether a wrapper may move the arguments of some calls, and pass others on
 
 
 class _Node(NamedTuple):
@@ -92,7 +97,7 @@ def accepted_by(function: Any, ignored: Collection[str]) -> Accepted:
             return within._replace(signature=signature_of(MethodType(stand_in, function.__self__)))
         change = max(within.change, Change.KNOWN) if hasattr(function, "__wrapped__") else within.change
         return within._replace(signature=signature_of(partial(stand_in, *function.args, **function.keywords)), change=change)
-    # numba compiles the function's code at the first call, so that code must not be replaced to observe it.
+    # numba runs a compiled copy of the function, which cannot be observed.
     is_compiled = _package_of(function) == "numba"
     if is_compiled or getattr(function, "__signature__", None) not in (None, getattr(inner, "__signature__", None)):
         return Accepted(signature_of(function), function)
@@ -103,10 +108,14 @@ def accepted_by(function: Any, ignored: Collection[str]) -> Accepted:
         return within
     if _package_of(function) == "functools":  # `singledispatch`
         return within._replace(change=max(within.change, Change.INDIRECT))
-    own = _through(function, inner, within.signature, ignored)
+    parameters, code = _read(function, inner)
+    is_conditional = code.chooses()
+    own = _through(function, inner, within.signature, ignored, parameters, code)
+    if is_conditional and own.change is Change.NONE:
+        own = own._replace(source=inner, is_assumed=True)
     if own.source is inner:
         own = own._replace(source=within.source, is_assumed=own.is_assumed or within.is_assumed)
-    return own._replace(change=max(own.change, within.change))
+    return own._replace(change=max(own.change, within.change), is_conditional=is_conditional or within.is_conditional)
 
 
 def _package_of(wrapper: Any) -> str:
@@ -115,17 +124,19 @@ def _package_of(wrapper: Any) -> str:
     return str(module).partition(".")[0]
 
 
-def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collection[str]) -> Accepted:
-    """Like `accepted_by`, for one wrapper of ``inner``, whose callers use ``signature``."""
-    parameters = list(signature.parameters.values())
+def _read(wrapper: Any, inner: object) -> tuple[Signature, _Code]:
+    """Return a wrapper's own signature and code."""
     if wrapper.__class__ is not type(wrapper) and (hook := getattr(wrapper, "_self_wrapper", None)) is not None:
         # wrapt calls ``hook(wrapped, instance, args, kwargs)``.
         own = Signature([Parameter("args", Parameter.VAR_POSITIONAL), Parameter("kwargs", Parameter.VAR_KEYWORD)])
-        code = _Code(hook, inner, [inner, None, _Code.ARGS, _Code.KWARGS])
-    else:
-        call = wrapper if type(wrapper) is FunctionType else MethodType(type(wrapper).__call__, wrapper)
-        own = signature_of(call, follow_wrapped=False)
-        code = _Code(call, inner, [])
+        return own, _Code(hook, inner, [inner, None, _Code.ARGS, _Code.KWARGS])
+    call = wrapper if type(wrapper) is FunctionType else MethodType(type(wrapper).__call__, wrapper)
+    return signature_of(call, follow_wrapped=False), _Code(call, inner, [])
+
+
+def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collection[str], own: Signature, code: _Code) -> Accepted:
+    """Like `accepted_by`, for one wrapper of ``inner``, whose callers use ``signature``."""
+    parameters = list(signature.parameters.values())
     is_variadic = any(each.kind in VARIADIC for each in own.parameters.values())
     counts, is_assumed = code.insertions()
     if not is_variadic:
@@ -184,6 +195,7 @@ class _Code:
         """
         counts: set[int | None] = set()
         is_handed_on = False
+        is_only_logged = not any(each.operation == "STORE" and each.argument in self.leading for each in self.nodes)
         for target, arguments, _ in self._calls():
             callee, values = self._value(target), list(map(self._value, arguments))
             if callee is self._inner:
@@ -193,11 +205,58 @@ class _Code:
             elif type(callee) is partial and callee.func is self._inner and callee.args:
                 counts.add(None)
             else:
-                is_handed_on |= _unpacks(arguments) or any(each is self.ARGS for each in values)
+                is_handed_on |= self._has_args(arguments)
+                if self._has_args(arguments) or any(each is self.KWARGS for each in values):
+                    is_only_logged &= _is_named(target, _LOGGING) and not (values and values[0] is self._inner)
                 if reads_helpers and type(callee) is FunctionType and len(values) == 2 and values[0] is self._inner:
                     found, _ = _Code(callee, self._inner, values[:1]).insertions(reads_helpers=False)  # ``helper(inner, *args)``
                     counts |= {None} if found - {0} else set()
-        return counts, is_handed_on or not counts
+        return counts, (is_handed_on and not is_only_logged) or not counts
+
+    def chooses(self, *, reads_helpers: bool = True) -> bool:
+        """Return whether the code may insert an argument into only some calls. Converting each argument is no such choice."""
+        counts: set[int | None] = {None} if self._assigns_args() else set()
+        is_delegated, is_spliced = False, self._splices()
+        for target, arguments, _ in self._calls():
+            values = [self._value(each) for each in (target, *arguments)]
+            position = next((index for index, each in enumerate(values) if each is self._inner), None)
+            if position != 0 and _is_named(target, {*_LOGGING, "bind", "bind_partial", "getcallargs"}):
+                continue
+            if position is None:
+                is_delegated |= self._has_args(arguments) and not (
+                    target.operation == "UNKNOWN" or _is_named(target, vars(builtins))
+                )
+            elif position == 0 or _unpacks(arguments) or (values[0] is partial and arguments[position:]):
+                counts.add(self._inserted(arguments[position:]))
+                is_spliced |= _unpacks(arguments) and len(arguments[position:]) > len(self.leading) + 1
+                if values[0] is partial and not _unpacks(arguments):  # the code may call the function instead
+                    counts.add(0)
+            if reads_helpers and position != 0 and self._has_args(arguments) and type(values[0]) is FunctionType:
+                is_method = values[0].__code__.co_varnames[:1] == ("self",) and target.operands
+                given = [
+                    self._value(each) for each in (*(target.operands if is_method else ()), *arguments) if each.operation != "*"
+                ]
+                if _Code(values[0], self._inner, given).chooses(reads_helpers=False):
+                    return True
+        has_branch = any("_IF_" in each.operation or each.operation == "PUSH_EXC_INFO" for each in self.nodes)
+        return len(counts) > 1 or (None in counts and (is_delegated or (has_branch and is_spliced)))
+
+    def _splices(self) -> bool:
+        """Return whether the code picks from ``*args`` or joins sequences, other than in the arguments of a call."""
+        in_calls = {id(each) for node in self.nodes if node.operation in _CALLS for each in node.operands}
+        return any(
+            node[:2] == ("ATTRIBUTE", "insert")
+            or (node.operation == "LIST_EXTEND" and id(node) not in in_calls)
+            or (
+                node.operation.startswith(("BINARY", "UNPACK", "STORE_SLICE"))
+                and (self._value(each) is self.ARGS or each.operation in _SEQUENCES)
+            )
+            for node in self.nodes
+            for each in node.operands
+        )
+
+    def _has_args(self, arguments: list[_Node]) -> bool:
+        return _unpacks(arguments) or any(self._value(each) is self.ARGS for each in arguments)
 
     def edits(self, names: Collection[str]) -> bool:
         """Return whether the code may set or remove one of these named arguments."""
@@ -249,7 +308,7 @@ def _items(node: _Node) -> list[_Node]:
     """Return the arguments in the sequence that a call unpacks."""
     if node.operation in ("LIST_EXTEND", "LIST_APPEND"):
         return [*_items(node.operands[0]), _Node("*", None, node.operands[1:]) if "EXTEND" in node.operation else node.operands[1]]
-    if node.operation in ("BUILD_LIST", "BUILD_TUPLE") or node[:2] == ("CONSTANT", ()):
+    if node.operation in _SEQUENCES or node[:2] == ("CONSTANT", ()):
         return list(node.operands)
     return [_Node("*", None, (node,))]
 
@@ -263,6 +322,10 @@ def _merged(node: _Node) -> list[_Node]:
 
 def _unpacks(arguments: list[_Node]) -> bool:
     return any(each.operation == "*" for each in arguments)
+
+
+def _is_named(node: _Node, names: Collection[str]) -> bool:
+    return node.operation in ("LOAD", "ATTRIBUTE") and node.argument in names
 
 
 def named_by_wrappers(function: Any, parameters: Collection[str]) -> set[str]:
@@ -286,6 +349,22 @@ def modified_names(code: CodeType) -> set[str]:
     targets = _modified_objects(code)
     variables = {each.argument for each in targets if each.operation == "LOAD"} - {*code.co_varnames}
     return assigned | variables | {each.argument for each in targets if each.operation == "ATTRIBUTE"}
+
+
+def looks_up_by_variable(code: CodeType) -> bool:
+    """Return whether some code reads an attribute or an environment variable whose name is no constant."""
+    for node in _nodes(code):
+        first, second, third, *_ = (*node.operands, _NULL, _NULL, _NULL)
+        if node.operation in _CALLS and _is_named(first, ("getattr",)) and third.operation != "CONSTANT":
+            return True
+        reads_environment = any(_is_named(each, ("environ", "getenv")) for each in node.operands) and node[:2] != (
+            "ATTRIBUTE",
+            "get",
+        )
+        reads_environment |= first[:2] == ("ATTRIBUTE", "get") and _is_named(first.operands[0], ("environ",))
+        if reads_environment and "CONSTANT" not in (first.operation, second.operation):
+            return True
+    return False
 
 
 def _modified_objects(code: CodeType) -> list[_Node]:
@@ -319,7 +398,13 @@ def closure_of(function: Any) -> dict[str, Any]:
 def _nodes(code: CodeType) -> Iterator[_Node]:
     """Yield the instructions of code with their operands, and then those of the functions that it defines."""
     stack: list[_Node] = []
+    at_jumps: dict[int, list[_Node]] = {}  # the stack, by the jump's target
     for operation, argument, growth in _steps(code):
+        if operation == "AFTER_RETURN":  # since Python 3.12, each branch of an expression may have a copy of the function's end
+            stack = at_jumps.get(argument, stack)
+            continue
+        if operation.startswith("POP_JUMP"):
+            at_jumps[argument] = stack[:-1]
         if operation == "COPY" and len(stack) > 2 and stack[-1][:2] == ("COPY", 2):  # ``items[name] += 1`` copies both operands
             yield _Node("STORE_SUBSCR", None, tuple(stack[-3:-1]))
         is_statement = operation.startswith(("STORE", "DELETE", "POP", "JUMP"))
@@ -337,7 +422,10 @@ def _nodes(code: CodeType) -> Iterator[_Node]:
 
 def _steps(code: CodeType) -> Iterator[tuple[str, Any, int]]:
     """Yield the operation and argument of each instruction, and by how much it grows the stack."""
+    joins = {each.argval for each in dis.get_instructions(code) if each.opname == "JUMP_FORWARD"}
     for each in dis.get_instructions(code):
+        if each.offset in joins:  # a conditional expression is not its last value
+            yield "UNKNOWN", None, 0
         name, value, growth = each.opname, each.argval, dis.stack_effect(each.opcode, each.arg, jump=each.opname == "SEND")
         if "_FAST" in name or name in ("LOAD_DEREF", "LOAD_GLOBAL", "STORE_DEREF"):
             # Since Python 3.13, an instruction may access two variables.
@@ -347,3 +435,5 @@ def _steps(code: CodeType) -> Iterator[tuple[str, Any, int]]:
         elif name not in _SKIPPED:
             name = {"LOAD_ATTR": "ATTRIBUTE", "LOAD_METHOD": "ATTRIBUTE", "LOAD_CONST": "CONSTANT"}.get(name, name)
             yield name, value, -1 - value if name == "CALL" else growth
+        if name == "RETURN_VALUE":
+            yield "AFTER_RETURN", each.offset + 2, 0
