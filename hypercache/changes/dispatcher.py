@@ -90,6 +90,9 @@ class Sink:
     def dropped(self, store: Store) -> None:
         """Handle the removal of a slot that this node no longer holds. Its keys are not reported."""
 
+    def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
+        """Handle `Store.forget_keys`, which `received` reports afterwards, or for None `Store.reset`, before `replaced`."""
+
     def correcting(self, store: Store, limit: int) -> None:
         """Called before a clock correction removes the stamps above ``limit``. Rewritten keys are reported by `changed`."""
 
@@ -337,6 +340,24 @@ class Changes:
         store.drop_slot(slot)
         for sink in self._sinks:
             sink.dropped(store)
+
+    def forget_keys(self, store: Store, keys: Collection[bytes]) -> None:
+        """Run `Store.forget_keys` and notify the sinks. No script may be suspended."""
+        self.drain()
+        store.forget_keys(keys, store.next_stamp())
+        for sink in self._sinks:
+            sink.forgot(store, keys)
+        self.schedule_dispatch()
+
+    def reset(self, store: Store, floor: int) -> None:
+        """Run `Store.reset` and notify the sinks. No script may be suspended."""
+        self.drain()
+        store.reset(floor, store.floor)
+        self._floors[store.name] = floor
+        for sink in self._sinks:
+            sink.forgot(store, None)
+            sink.replaced(store)
+        self.schedule_dispatch()
 
     def _dispatch(self) -> None:
         self._scheduled = False

@@ -2,8 +2,8 @@
 
 `Store` holds all state and implements reads and writes; its records are in `hypercache.store.table`. The remaining operations are
 functions that take a store, one module per subject: `replica` (changes from other nodes), `versioned` (version vectors),
-`maintenance` (expiry and eviction), `slot_ops`, `clock_correction`, `field_expiry`, `tagging` and `_relocation`. Only this
-package uses a store's private attributes.
+`maintenance` (expiry and eviction), `slot_ops`, `clock_correction`, `field_expiry`, `tagging`, `_relocation` and `_rollback`.
+Only this package uses a store's private attributes.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from hypercache.slots import SLOTS, slot_of
 from hypercache.store import (
     _frozen_record,
     _relocation,
+    _rollback,
     clock_correction,
     field_expiry,
     maintenance,
@@ -440,6 +441,11 @@ class Store:
     def tombstones_lost(self) -> int:
         """Number of tombstones dropped before all replicas were known to have them. Their keys may be resurrected."""
         return self._tombstones.lost
+
+    @property
+    def latest_lost_tombstone(self) -> int:
+        """The latest stamp among the `tombstones_lost`; 0 for none."""
+        return self._tombstones.latest_lost
 
     @property
     def has_victims(self) -> bool:
@@ -1016,6 +1022,10 @@ class Store:
     slot_keys = slot_ops.slot_keys
 
     correct = clock_correction.correct
+
+    forget_keys = _rollback.forget_keys
+    forget_slot_floors = _rollback.forget_slot_floors
+    reset = _rollback.reset
 
     note_move = _relocation.note_move
     exchange = _relocation.exchange

@@ -70,6 +70,7 @@ class Tombstones:
         "count",
         "evicted",
         "floors",
+        "latest_lost",
         "limit",
         "lost",
         "raises_floors",
@@ -84,6 +85,7 @@ class Tombstones:
         self.count = 0
         self.used_bytes = 0  # approximate memory use
         self.lost = 0  # number dropped before all replicas were known to have them
+        self.latest_lost = 0  # the latest stamp among those
         self.floors: dict[int, int] = {}  # by slot, the stamp at or below which a missing key counts as deleted
         # Whether a slot's oldest tombstones become its floor near the limit, or are just dropped. False with a storage tier, where
         # a key that is missing from memory may still exist.
@@ -259,6 +261,10 @@ class Tombstones:
             if self.evicted:
                 for key in stamps:
                     self._unmark_evicted(key)
+        self.forget_marks_of(slot)
+
+    def forget_marks_of(self, slot: int) -> None:
+        """Drop a slot's sync stamp and floor."""
         if self._synced:
             self._synced[slot] = 0
         if self.floors.pop(slot, None) is not None:
@@ -307,6 +313,7 @@ class Tombstones:
             if self.by_slot.get(slot, _EMPTY).get(key) == stamp:
                 if stamp > until and not self._raise_floor(slot, stamp):
                     self.lost += 1
+                    self.latest_lost = max(self.latest_lost, stamp)
                 self._forget(slot, key)
 
     def _raise_floor(self, slot: int, stamp: int) -> bool:

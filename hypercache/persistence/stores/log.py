@@ -96,7 +96,7 @@ class StoreLog(Sink):
         self._now_hlc = now_hlc
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
-        self._head = Batch()  # the start of the next batch: relocations, and the changes that they build on
+        self._head = Batch()  # the start of the next batch: relocations and removals, and the changes before them
         self._copies = b""  # the histories that follow the pending changes; empty if the log has them
         self._waiting: list[Callable[[str | None], None]] = []
         # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
@@ -208,6 +208,23 @@ class StoreLog(Sink):
         self._acknowledged.stamps.clear()
         if store.dirty or store.name in self._pending:
             self._pending_of(store).dropped = True
+
+    def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
+        """Begin the next batch with the removal. The primary's records follow it, and may have earlier stamps."""
+        pending, name = self._pending_of(store), store.name.encode()
+        self._add_incarnations(self._head, (store,))
+        if keys is None:
+            self._pending[store.name] = _Pending(store)
+            self._acknowledged.stamps.clear()
+            self._head.reset(name, store.floor, store.next_stamp())
+            return
+        if pending.keys.has_any(None, dict.fromkeys(keys)):
+            # A waiting change of such a key must not be logged as a deletion afterwards.
+            _add_changes(self._head, [pending], {}, self._acknowledged)
+            self._pending[store.name] = _Pending(store)
+        for key in keys:
+            self._acknowledged.forget(store.name, key)
+            self._head.forget(name, key, store.stamp)
 
     def on_iteration_end(self) -> None:
         """Write this reactor iteration's changes, unless the disk is busy."""

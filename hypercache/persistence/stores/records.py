@@ -58,6 +58,8 @@ _BEGUN: Final = b"*2\r\n$16\r\nHYPERCACHE.BEGUN\r\n$8\r\n"
 _LEVELS: Final = b"*2\r\n$17\r\nHYPERCACHE.LEVELS\r\n"
 _COPIES: Final = b"*2\r\n$17\r\nHYPERCACHE.COPIES\r\n"
 _CORRECTED: Final = b"*1\r\n$20\r\nHYPERCACHE.CORRECTED\r\n"
+FORGET_COMMAND: Final = b"*1\r\n$17\r\nHYPERCACHE.FORGET\r\n"
+_RESET: Final = b"*2\r\n$16\r\nHYPERCACHE.RESET\r\n$16\r\n"
 _NUMBER: Final = struct.Struct(">Q")
 _LEVEL: Final = struct.Struct(">HQ")
 _END: Final = b"\r\n"
@@ -241,6 +243,14 @@ class Batch:
         """Add a clock correction: no earlier record may keep a stamp above ``limit``."""
         self._add(_APPLY, 0, store, b"", _CORRECTED, limit)
 
+    def forget(self, store: bytes, key: bytes, until: int) -> None:
+        """Add `Store.forget_keys` for one key, from feature level 7 on."""
+        self._add(_APPLY, 0, store, key, FORGET_COMMAND, until)
+
+    def reset(self, store: bytes, floor: int, until: int) -> None:
+        """Add `Store.reset`, from feature level 7 on."""
+        self._add(_APPLY, 0, store, b"", _RESET + floor.to_bytes(16) + _END, until)
+
     def flush(self, store: bytes, floor: int) -> None:
         """Add a flush: records at or below the floor are deleted."""
         self._add(_APPLY, 0, store, b"", FLUSH_COMMAND, floor)
@@ -288,6 +298,11 @@ def begun_in(value: bytes) -> int | None:
     if not value.startswith(_BEGUN) or len(value) != len(_BEGUN) + _NUMBER.size + len(_END):
         return None
     return int(_NUMBER.unpack_from(value, len(_BEGUN))[0])
+
+
+def reset_floor_in(value: bytes) -> int | None:
+    """Return the floor if the value is a reset (`Batch.reset`), otherwise None."""
+    return int.from_bytes(value[len(_RESET) : -len(_END)]) if value.startswith(_RESET) else None
 
 
 def is_correction(value: bytes) -> bool:

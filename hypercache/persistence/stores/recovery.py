@@ -21,6 +21,7 @@ from hypercache.persistence.stores._limits import PERSIST_READ_BYTES, PERSIST_WH
 from hypercache.persistence.stores.records import (
     BASE,
     END,
+    FORGET_COMMAND,
     FORMAT,
     KINDS,
     SEGMENT,
@@ -30,6 +31,7 @@ from hypercache.persistence.stores.records import (
     copies_in,
     epochs_in,
     is_correction,
+    reset_floor_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.persistence.stores.synced_epochs import RecoveredEpochs
@@ -94,6 +96,12 @@ class RecoverableStore(Protocol):
 
     def apply_flush(self, stamp: int) -> None:
         """Drop everything at or below a stamp."""
+
+    def forget_keys(self, keys: tuple[bytes], until: int) -> None:
+        """Remove records and tombstones up to a stamp, and leave no trace of them."""
+
+    def reset(self, floor: int, until: int) -> None:
+        """Empty the store and lower its floor, unless the floor is later than a stamp."""
 
     def correct(self, limit: int, *, anew: bool) -> int:
         """Lower all stamps above a limit."""
@@ -537,6 +545,10 @@ class StoreRecovery:
                 store.discard_all()
                 self.levels.pop(message.store, None)
             store.created = max(store.created, created)
+        elif value == FORGET_COMMAND:
+            store.forget_keys((message.key,), stamp)
+        elif (floor := reset_floor_in(value)) is not None:
+            store.reset(floor, stamp)
         elif (copies := copies_in(value)) is not None:
             self.copies = copies
             self.records -= 1
