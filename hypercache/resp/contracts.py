@@ -166,6 +166,10 @@ class Router(Protocol):
         """Whether other nodes hold data."""
 
     @property
+    def refuses_a_store(self) -> bool:
+        """Whether this node is cut off from the majority, and an unsharded store is served only there."""
+
+    @property
     def holds_all(self) -> bool:
         """Whether this node is a replica of every slot of the stores with the default replica count."""
 

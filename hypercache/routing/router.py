@@ -333,6 +333,12 @@ class Router:
         return bool(self._ring.view.other_nodes())
 
     @property
+    def refuses_a_store(self) -> bool:
+        """Whether this node is cut off from the majority, and an unsharded store is served only there."""
+        view = self._ring.view
+        return bool(view.live or view.syncing) and not all(each.live or each.syncing for each in view.stores.values())
+
+    @property
     def holds_all(self) -> bool:
         """Whether this node is a replica of every slot of the stores with the default replica count."""
         return self._ring.view.is_uniform(self._replicas)
