@@ -11,6 +11,7 @@ RELEASES: Final = {
     4: "0.4.0",
     5: "0.5.0",
     6: "0.6.0",
+    7: "0.7.0",
 }
 """The first release of each feature level. A release adds a level if older members could not understand it."""
 
@@ -22,6 +23,9 @@ FIRST_COMMITTED_LEVEL: Final = 4
 
 COPY_HISTORIES_LEVEL: Final = 6
 """From this level on, the history of each copy of a slot decides which one wins (docs/internals/copies.md)."""
+
+ONE_WAY_LEVEL: Final = 7
+"""From this level on, a copy that is replaced drops what its primary lacks, and the log records that (docs/internals/copies.md)."""
 
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""

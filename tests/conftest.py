@@ -126,11 +126,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: "process" not in item.keywords and item.path.parent.name not in ("chaos", "testing"))
 
 
-@pytest.fixture(params=[6, pytest.param(5, marks=pytest.mark.deterministic)], ids="level {}".format)
+@pytest.fixture(
+    params=[7, pytest.param(6, marks=pytest.mark.deterministic), pytest.param(5, marks=pytest.mark.deterministic)],
+    ids="level {}".format,
+)
 def feature_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
-    """Run a test's simulated clusters with the histories of copies, and at the last feature level without them."""
-    if request.param == 5:
-        monkeypatch.setattr("tests.harness.simulated.SimulatedCluster.common_settings", ["cluster.max_feature_level=5"])
+    """Run a test's simulated clusters at each feature level that replaces a copy in its own way."""
+    if request.param < 7:
+        monkeypatch.setattr(
+            "tests.harness.simulated.SimulatedCluster.common_settings", [f"cluster.max_feature_level={request.param}"]
+        )
     return request.param
 
 

@@ -137,6 +137,7 @@ class Applier:
     Attributes:
         replay: ``replay(key, value, commands)`` runs a delta on a value and returns the result, or None if it cannot run here. If
             unset, peers must send full values.
+        frees_memory: called when memory is full. It returns True if the primary must retry without evicting.
         skewed: number of stamps that were too far in the future.
         refuses_quorum: if True, changes to quorum stores are refused. Their primaries replicate with messages that carry the view.
     """
@@ -152,6 +153,7 @@ class Applier:
         self.keyspace = keyspace
         self._skew_max_ms = skew_max_ms
         self.skewed = 0
+        self.frees_memory: Callable[[], bool] = bool
         self.replay = replay
         self.refuses_quorum = refuses_quorum
 
@@ -182,7 +184,7 @@ class Applier:
         limited = (keyspace.maxmemory or store.maxmemory) and not reserved
         grows = limited and (message.operation in SETS or (message.operation == _APPLY and member and message.key))
         if grows and not (keyspace.evict_for_replica if member else keyspace.make_room)(store):
-            return FULL
+            return self.full_response()
         if extension is not None and extension.stamp:
             return self._apply_stamped(store, message, extension, now_ms, member=member)
         if member and store.conflict_resolver is None:
@@ -199,6 +201,10 @@ class Applier:
         else:
             return REFUSED
         return DONE
+
+    def full_response(self) -> ReplicateResponse:
+        """Return the response to a change for which there is no memory."""
+        return RETRY_LATER if self.frees_memory() else FULL
 
     def is_skewed(self, stamp_ms: int, now_ms: int) -> bool:
         """Return True, and count it, if a stamp's time is too far in the future."""
@@ -278,7 +284,7 @@ class Applier:
             if value is None:
                 applied = store.apply_delete(record.key, stamp, evicted=record.kind == EVICTED)
             elif limited and not keyspace.evict_for_replica(store):
-                return FULL
+                return self.full_response()
             else:
                 applied = store.apply_put(record.key, value, record.deadline, stamp)
             if applied and store.dirty:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes._forecast import Forecast, move_in, swap_in
 from hypercache.changes._relocation_codec import MOVE, SWAP
-from hypercache.changes.apply import DONE, FULL, NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.apply import DONE, NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.record_codec import SETS, value_in
 from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
@@ -53,7 +53,7 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
         by_store.setdefault(store, []).append(part)
     try:
         if not _reserve(keyspace, by_store):
-            return FULL
+            return applier.full_response()
         # After the eviction, which may have removed a base.
         forecast = Forecast()
         fits = all(_is_applicable(applier, stores[part.message.store], part, forecast) for part in _in_order(parts))

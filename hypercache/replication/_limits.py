@@ -15,3 +15,6 @@ REMOTE_EVICTION_MAX_COUNT: Final = 4096
 
 ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 HANDOVER_MAX_SECONDS: Final = 3.0
+
+# A node expects a failover of its slots after a silence of this share of `cluster.failover_after`.
+OFFER_SILENCE_SHARE: Final = 0.75

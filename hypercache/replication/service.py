@@ -12,11 +12,15 @@ from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.gate import CopyGate
+from hypercache.replication._copies.offers import OfferHandler
+from hypercache.replication._copies.own_writes import OwnWrites
 from hypercache.replication._copies.relay import Relay
+from hypercache.replication._copies.replacement import Replacement
 from hypercache.replication._dropped_stores import DroppedStores
 from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication._legacy.switch import GateSwitch
+from hypercache.replication._limits import OFFER_SILENCE_SHARE
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
@@ -32,7 +36,7 @@ from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import SyncHandler, sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import CopyReport, RecordsTaken
+from hypercache.wire.messages import CopyReport, Offer, RecordsTaken
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,6 +75,7 @@ class Replication:
         copies: the histories of this node's copies, which decide what becomes of that member's other changes.
         branches: finds the writes that make a copy a branch.
         gate: applies that decision.
+        own_writes: the writes that this node offers if its copies are replaced.
         recorded_failovers, stale_writes: take their place below feature level 6.
         groups: the slots that this node still has to sync, or to take over from their old primaries.
         catching_up, handover: the parts of ``groups`` for the sharded stores.
@@ -150,7 +155,8 @@ class Replication:
             self.inbound,
             clock=clock,
             boot_of=boot_of,
-            has_branch=lambda: self.copies.has_branch(),
+            has_branch=lambda: self.copies.has_branch() and not self.copies.replaces_one_way,
+            branches=lambda store: self.copies.branches_of(store),
             has_histories=lambda: self.copies.is_enabled,
             is_awaited=lambda node_id: self.groups.succeeds(node_id),
         )
@@ -182,6 +188,8 @@ class Replication:
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
         )
+        self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
+        self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies, self.own_writes)
         self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
         self.gate.on_merge.subscribe(self.lost_writes.merged)
         _, self.catching_up, self.handover = self.groups.sharded
@@ -213,6 +221,7 @@ class Replication:
             is_skewed=is_skewed,
             merges_partitions=merges_partitions,
         )
+        self._offers = OfferHandler(self._keyspace, self.replicator, self.gate, self.dropped_stores, is_skewed)
         self.stale_writes = StaleWrites(
             self._keyspace,
             self.replicator,
@@ -237,9 +246,11 @@ class Replication:
         """Return the handlers for replication messages from peers."""
         acks = BatchedAcks(self._clock)
         gate = GateSwitch(lambda: self.gate if self.copies.is_enabled else self.stale_writes, self.dropped_stores.accepts)
+        applier.frees_memory = self._replacement.frees_memory
         return [
             ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, gate, self.non_members),
             SyncHandler(CopyReport, self.copies.reports.handle),
+            SyncHandler(Offer, self._offers.handle),
             OneWayHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(
                 self.anti_entropy,
@@ -308,6 +319,7 @@ class Replication:
 
     def start(self) -> None:
         """Start catch-up and background repair."""
+        self.own_writes.start()
         self.groups.start()
         self.repair.start()
 

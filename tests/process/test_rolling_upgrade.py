@@ -435,7 +435,9 @@ def check(node: Node, *phases: str) -> None:
                     assert until(lambda key=f"{phase}:{number}": [client("HGET", key, "phase")]) == [phase.encode()]
 
 
-@pytest.mark.parametrize(("release", "level"), [(FIFTH_RELEASE, 5), (FOURTH_RELEASE, 4), (THIRD_RELEASE, 3), (SECOND_RELEASE, 2)])
+@pytest.mark.parametrize(
+    ("release", "level"), [(SIXTH_RELEASE, 6), (FIFTH_RELEASE, 5), (FOURTH_RELEASE, 4), (THIRD_RELEASE, 3), (SECOND_RELEASE, 2)]
+)
 def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_release(
     start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str, level: int
 ) -> None:

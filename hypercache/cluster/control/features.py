@@ -5,7 +5,7 @@ such data are refused.
 
 To gate a new feature:
 
-1. Add a row to `FEATURES`: ``Feature("widgets", level=7)``, with the level of the next release (`hypercache.releases`). The feature
+1. Add a row to `FEATURES`: ``Feature("widgets", level=8)``, with the level of the next release (`hypercache.releases`). The feature
    is enabled once the cluster has committed that level. Only the features up to level 3 have a capability bit.
 2. Name it in ``wants`` of the commands that use it. Code that falls back to an older format tests ``name in server.unsupported``.
 """

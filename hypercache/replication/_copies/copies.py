@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.cluster_state.sharding import is_async
+from hypercache.cluster_state.sharding import has_majority_side, is_async
+from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
-from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL, ONE_WAY_LEVEL
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
@@ -18,6 +19,7 @@ from hypercache.replication._copies.saved import CopyFiles, load_tables, save_ta
 from hypercache.replication._copies.step_downs import StepDowns
 from hypercache.replication._copies.store_copies import StoreCopies
 from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
+from hypercache.replication.sync._screening import merges_all_writes
 from hypercache.slots import ALL_SLOTS, flags_of, without
 
 if TYPE_CHECKING:
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.handover import Handover
     from hypercache.replication.sync.job import SyncJob
     from hypercache.ring import View
+    from hypercache.store import Store
 
 _log = Logger()
 
@@ -112,6 +115,23 @@ class Copies:
         """Whether the cluster has the feature level of the rule."""
         return max(self._level, self._state().feature_level) >= COPY_HISTORIES_LEVEL
 
+    @property
+    def replaces_one_way(self) -> bool:
+        """Whether a copy that is replaced drops what its primary lacks. Otherwise the primary overwrites that."""
+        state = self._state()
+        return max(self._level, state.feature_level) >= ONE_WAY_LEVEL and has_majority_side(state)
+
+    def is_one_way(self, store: Store) -> bool:
+        """Return whether `replaces_one_way` applies to a store. With a storage tier, a key that the primary lacks may exist."""
+        return store.level == ASYNC and store.backing is None and not merges_all_writes(store) and self.replaces_one_way
+
+    def replaced_by(self, node_id: int, store: Store) -> int:
+        """Return the slots of a store in which this node must drop what a member lacks, because that is their primary."""
+        report, committed = self.reports.by_node.get(node_id), self._ring.committed
+        if self.is_settled or report is None or self._ring.view is not committed or not self.is_one_way(store):
+            return 0
+        return self.of(store.name).replaced_by(node_id, report.copies.of(store.name))
+
     def of(self, store: str) -> StoreCopies:
         """Return the copies of a store. `stores` must not be empty."""
         return self.stores.get(store) or self.stores[OTHER_STORES]
@@ -130,11 +150,15 @@ class Copies:
         if node_id == self._committed.own_id:
             return not self.is_settled and self.has_branch()
         report = self.reports.by_node.get(node_id)
-        return report is not None and not report.is_settled and report.copies.has(lambda copy: copy.role is Role.BRANCH)
+        return report is not None and not report.is_settled and report.copies.has(_is_branch)
 
     def has_branch(self) -> bool:
         """Return True if one of this node's copies is a branch."""
         return any(copy.role is Role.BRANCH for each in self.stores.values() for copy in each.table.entries)
+
+    def branches_of(self, store: str) -> int:
+        """Return the slots of a store whose copies here are branches."""
+        return self.of(store).with_role(Role.BRANCH) if self.stores else 0
 
     def is_unattached(self) -> bool:
         """Return True if this node may have writes that the primaries would discard."""
@@ -189,6 +213,11 @@ class Copies:
         self.refresh()
         self.reports.require()
 
+    def update(self, store: str, slots: int, change: Callable[[Copy], Copy]) -> None:
+        """Change the copies of some slots of a store."""
+        self.of(store).update(slots, change)
+        self.refresh(is_urgent=False)
+
     def serve_alone(self, slots: dict[str, int]) -> None:
         """Log that one of two nodes has written to the other's slots, by entry of `stores`."""
         _log.warn("this node serves the slots of the other one; if that node serves them too, their writes are merged by stamp")
@@ -212,14 +241,21 @@ class Copies:
             return
         self._agreed = max(self._agreed, view.version) if is_agreed else self._agreed
         for name, each in self.stores.items():
-            slots = Placement(view, name, each.placement.count).served_by(node_id)
-            if not is_agreed:
-                each.update(slots, Copy.detached)
-                continue
+            before = Placement(view, name, each.placement.count)
+            # It also ends the handovers that were waiting for that node.
+            slots = before.served_by(node_id) | each.pending.get(node_id, 0) & before.view.shared_with(node_id, before.count)
+            agreed = slots & ~self._unsupplied(node_id, name) & ~_blocked(each) if is_agreed else 0
+            each.update(slots ^ agreed, Copy.detached)
             # The failed node's last changes may have reached a branch after its own.
-            self._log_unclean(name, each, slots & each.placement.owned & each.with_role(Role.BRANCH))
-            each.failed_over(node_id, slots, slots & ~self._in_failover(name, each), self._agreed)
+            self._log_unclean(name, each, agreed & each.placement.owned & each.with_role(Role.BRANCH))
+            each.failed_over(node_id, agreed, agreed & ~self._in_failover(name, each), self._agreed)
         self.refresh()
+
+    def _unsupplied(self, node_id: int, name: str) -> int:
+        """Return the slots in which another replica may have writes of a failed node that it could not pass on."""
+        failed = self._failover.failed.get(node_id)
+        reports = [report for peer, report in self.reports.by_node.items() if failed is not None and peer in failed.ahead]
+        return reduce(or_, (slots for each in reports for _, slots in each.copies.select(name, _is_branch)), 0)
 
     def _on_handed_over(self, handover: Handover, node_id: int, slots: int) -> None:
         for name, each in self.stores.items():
@@ -291,6 +327,7 @@ class Copies:
             unknown = reduce(or_, map(with_data, self.names_of(name)), 0) & each.table.where(lambda copy: not copy.history)
             # The queue has only writes that this node has made as a primary.
             epoch = own.synced_until - 1 if self._has_queue and own.synced_until else UNKNOWN_EPOCH
+            each.update(ALL_SLOTS, Copy.loaded)
             each.begin_loaded(unknown, epoch)
             each.add_unknown(each.placement.held if self._has_served_alone else 0)
         self._unknown = {}
@@ -415,6 +452,10 @@ class Copies:
 
 def _is_primary(copy: Copy) -> bool:
     return copy.role is Role.PRIMARY
+
+
+def _is_branch(copy: Copy) -> bool:
+    return copy.role is Role.BRANCH
 
 
 def _blocked(copies: StoreCopies) -> int:

@@ -9,12 +9,13 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.listeners import Listeners
-from hypercache.replication._copies.rule import Role, Verdict, judge
-from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, swap_floors_in, versions_by_store
+from hypercache.replication._copies.rule import NO_COPY, Role, Verdict, judge
+from hypercache.replication.sync._screening import IndependentKeys, discard, floors_in, merges_all_writes, versions_by_store
 from hypercache.slots import SLOTS, flags_of, hash_tag_of, slot_of
+from hypercache.store._relocation import is_swap_floor
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.changes.units import Part
     from hypercache.cluster_state.state import ControlState
@@ -82,6 +83,8 @@ class CopyGate:
         self._is_skewed = is_skewed
         self._merges_partitions = merges_partitions
         self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
+        self._admitted: dict[int, dict[tuple[str, bytes], int]] = {}  # by member, the stamps of the offered writes that are due
+        replicator.unlinked.subscribe(lambda node_id: self._admitted.pop(node_id, None))
         copies.changed.subscribe(self.screen_all)
         failover.begun.subscribe(self._screen)
         copies.reports.received.subscribe(self._screen)
@@ -117,12 +120,15 @@ class CopyGate:
             return committed.own_id in committed.live or self._is_unknowing(node_id)
         return self._is_unknowing(node_id)
 
+    def _has_failed(self, node_id: int) -> bool:
+        """Return True if a member is neither in sync nor handing its slots over."""
+        is_handing_over = node_id in self._copies.step_downs and node_id not in self._failover.failed
+        return node_id not in self._ring.committed.live and not is_handing_over
+
     def _is_unknowing(self, node_id: int) -> bool:
         """Return True if a member has failed, and has not reported its copies since."""
-        is_handing_over = node_id in self._copies.step_downs and node_id not in self._failover.failed
-        is_trusted = node_id in self._ring.committed.live or is_handing_over
         report, member = self._reports.get(node_id), self._state().members.get(node_id)
-        return not is_trusted and (report is None or (member is not None and report.version < member.synced_until))
+        return self._has_failed(node_id) and (report is None or (member is not None and report.version < member.synced_until))
 
     def _judged(self, node_id: int) -> Report | None:
         """Return the report by which a member's changes are judged; None if they are all accepted."""
@@ -146,14 +152,40 @@ class CopyGate:
         own, primary = copies.table.at(slot), copies.placement.primary(slot)
         if own.role is Role.BRANCH and node_id != primary:
             return True
-        if own.is_attached or is_unit or hash_tag_of(key):
+        if own.is_attached:
             return False
         report = self._reports.get(primary)
+        theirs = NO_COPY if report is None else report.copies.of(store.name).at(slot)
         # After a failure of this node, the primary's report may be from before the failover.
-        own_id = self._ring.committed.own_id
-        has_failed = own_id not in self._ring.committed.live and own_id not in self._copies.step_downs
-        is_refused = report is not None and not report.copies.of(store.name).at(slot).accepts_writes_of(own)
-        return (has_failed or is_refused or own.role is Role.BRANCH) and key not in IndependentKeys(store)
+        has_failed = self._has_failed(self._ring.committed.own_id)
+        is_refused = has_failed or own.role is Role.BRANCH or (report is not None and not theirs.accepts_writes_of(own))
+        if theirs.role is Role.PRIMARY and theirs.replaces(own) and not self._copies.is_settled and self._copies.is_one_way(store):
+            # A missing key may have been dropped.
+            return is_refused or not store.last_stamp(key)
+        return is_refused and not is_unit and not hash_tag_of(key) and key not in IndependentKeys(store)
+
+    # Offers
+
+    def merges_keys_of(self, store: Store) -> bool:
+        """Return True if both sides of a partition may write a store's independent keys."""
+        return self._merges_partitions and not self._copies.of(store.name).placement.view.exclusive
+
+    def admit(self, node_id: int, name: str, versions: Mapping[bytes, int]) -> None:
+        """Accept some offered versions, once, when a member sends them."""
+        self._admitted.setdefault(node_id, {}).update({(name, key): stamp for key, stamp in versions.items()})
+
+    def decide_on_floor(self, node_id: int, store: Store, floor: int) -> None:
+        """Apply an offered floor, unless it is discarded."""
+        if self._screen_floor(node_id, self._judged(node_id), store.name, floor) and not self._is_skewed(floor):
+            self._take_floor(store, floor)
+        else:
+            self.count_discarded(node_id, store.name, 1)
+
+    def count_discarded(self, node_id: int, name: str, count: int) -> None:
+        """Count and log the writes of a member that this node has not taken."""
+        if count:
+            self.discarded += count
+            self._warn_once(node_id, name, _DISCARDED)
 
     # Changes
 
@@ -177,7 +209,7 @@ class CopyGate:
         if self.is_unannounced(link):
             return False
         node_id, report = link.node_id, self._judged(link.node_id)
-        floors = [self._screen_swap(node_id, report, name, floor) for name, floor in swap_floors_in(changes).items()]
+        floors = [self._screen_floor(node_id, report, name, floor) for name, floor in floors_in(changes).items()]
         if not all(floors):
             return False
         if report is None:
@@ -186,18 +218,25 @@ class CopyGate:
         accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
         return all(accepted)
 
-    def _screen_swap(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
-        """Judge the floor of a swap, and return False if it must be refused. Unlike a flush, a stale swap must delete nothing."""
+    def _screen_floor(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
+        """Judge the floor of a flush or a swap, and return False if it must be refused. A stale one must delete nothing."""
         store = self._keyspace.by_name(name, create=True)
         if store is None or floor <= store.floor or merges_all_writes(store) or not self._copies.stores:
             return True
-        copies = self._copies.of(name)
-        slots = () if copies.placement.view.unsharded else range(SLOTS)
-        slot = next((each for each in slots if self._is_primary(name, each)), 0)
-        verdict = Verdict.ACCEPT if report is None else self._verdict(node_id, report, name, slot, is_own_write=True)
-        serves, view, count = self._serves(name, slot), copies.placement.view, copies.placement.count
-        is_planned = node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
-        if verdict is Verdict.ACCEPT and ((is_planned and view.unsharded) or (serves and has_majority_side(self._state()))):
+        view, count = self._copies.of(name).placement.view, self._copies.of(name).placement.count
+        is_swap = is_swap_floor(floor)
+        if not is_swap and (report is None or self._keeps_flush(report, store)):
+            return True
+        slot = next((each for each in (() if view.unsharded else range(SLOTS)) if self._is_primary(name, each)), 0)
+        # A node that holds no slot would pass a flush on.
+        verdict, unheld = Verdict.ACCEPT, Verdict.ACCEPT if is_swap else Verdict.REFUSE
+        if report is not None:
+            verdict = self._verdict(node_id, report, name, slot, is_own_write=True, unheld=unheld)
+        if verdict is Verdict.DISCARD and view.unsharded and self._copies.is_one_way(store):
+            return False
+        serves = self.serves(name, slot)
+        is_planned = view.unsharded and node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
+        if verdict is Verdict.ACCEPT and is_swap and (is_planned or (serves and has_majority_side(self._state()))):
             # Only the node that serves a store swaps it. So this member has passed on a swap that a failover has lost.
             verdict = Verdict.DISCARD
         if verdict is Verdict.ACCEPT:
@@ -206,13 +245,23 @@ class CopyGate:
             return False
         if verdict is Verdict.DISCARD:
             store.rewrite_above(floor)
-            self.discarded += 1
-            self._warn_once(node_id, name, _DISCARDED)
+            self.count_discarded(node_id, name, 1)
+        self._take_floor(store, floor)
+        return True
+
+    def _keeps_flush(self, report: Report, store: Store) -> bool:
+        """Return True if a member's flush counts although its copy is replaced, as a write to an independent key does.
+
+        A sharded store has no one primary that could discard a flush, and the storage tier's records cannot be written again.
+        """
+        is_sharded = not self._copies.of(store.name).placement.view.unsharded
+        return is_sharded or store.backing is not None or not has_majority_side(self._state()) or self._offers(report, store, b"")
+
+    def _take_floor(self, store: Store, floor: int) -> None:
         # The other replicas refuse the floor until they get it from this node.
         store.apply_flush(floor)
         for member in self._replicator.peers:
             self._replicator.send_floors(member)
-        return True
 
     def _accepts(
         self, node_id: int, report: Report, name: str, versions: Iterable[tuple[bytes, int]], *, is_own_write: bool
@@ -224,23 +273,25 @@ class CopyGate:
         later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
         verdict_in = cache(lambda slot: self._verdict(node_id, report, name, slot, is_own_write=is_own_write))
         independent, stale, taken, merged = IndependentKeys(store, later), {}, {}, []
-        is_refused = False
+        admitted, is_one_way, is_refused = self._admitted.get(node_id, {}), self._copies.is_one_way(store), False
         for key, stamp in later.items():
             verdict = verdict_in(slot_of(key))
             if verdict is Verdict.ACCEPT:
                 continue
             if verdict is Verdict.MERGE:
                 merged.append(key)
-            if verdict is Verdict.MERGE or (self._offers(report, store, key) and key in independent):
+            if verdict is Verdict.MERGE or admitted.pop((name, key), 0) == stamp:
+                taken[key] = stamp
+            elif is_one_way:
+                is_refused = True
+            elif self._offers(report, store, key) and key in independent:
                 taken[key] = stamp
             elif verdict is Verdict.DISCARD and not self._is_skewed(stamp):
                 stale[key] = stamp
             else:
                 is_refused = True
-        discarded = discard(self._replicator, store, stale, lambda key: self._serves(name, slot_of(key))) if stale else 0
-        if discarded:
-            self.discarded += discarded
-            self._warn_once(node_id, name, _DISCARDED)
+        discarded = discard(self._replicator, store, stale, lambda key: self.serves(name, slot_of(key))) if stale else 0
+        self.count_discarded(node_id, name, discarded)
         if is_refused or discarded < len(stale):
             return False
         if taken:
@@ -250,8 +301,10 @@ class CopyGate:
         self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(name, slot_of(key))})
         return True
 
-    def _verdict(self, node_id: int, report: Report, name: str, slot: int, *, is_own_write: bool) -> Verdict:
-        """Judge a member's later versions in a slot."""
+    def _verdict(
+        self, node_id: int, report: Report, name: str, slot: int, *, is_own_write: bool, unheld: Verdict = Verdict.ACCEPT
+    ) -> Verdict:
+        """Judge a member's later versions in a slot. ``unheld`` is the result if this node has no copy to judge by."""
         copies, committed = self._copies.of(name), self._ring.committed
         placement, own, sender = copies.placement, copies.table.at(slot), report.copies.of(name).at(slot)
         if sender.open.last > committed.version and own.role is Role.PRIMARY:
@@ -263,7 +316,9 @@ class CopyGate:
         elif node_id == placement.primary(slot) or (sender.is_attached and node_id in committed.live):
             return Verdict.ACCEPT
         if not placement.view.holds(slot, placement.count):
-            return Verdict.ACCEPT
+            return unheld
+        # A failure ends the stream of a former primary, also in the slots that it had yet to hand over.
+        is_own_write = is_own_write and not self._has_failed(node_id)
         known = (each.copies.of(name).at(slot) for each in self._copies.reports.reachable())
         return judge(own, sender, is_primary=placement.primary(slot) == committed.own_id, is_own_write=is_own_write, known=known)
 
@@ -275,12 +330,12 @@ class CopyGate:
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before it restarted.
         is_pair = not has_majority_side(self._state())
-        return self._merges_partitions and (is_pair or not report.copies.of(store.name).at(slot_of(key)).is_loaded)
+        return self._merges_partitions and (is_pair or not report.copies.of(store.name).at(slot_of(key)).is_incomplete)
 
     def _is_primary(self, name: str, slot: int) -> bool:
         return self._copies.of(name).table.at(slot).role is Role.PRIMARY
 
-    def _serves(self, name: str, slot: int) -> bool:
+    def serves(self, name: str, slot: int) -> bool:
         """Return True if this node is a slot's primary, and has no reason to doubt that."""
         self._keyspace.before_advance()
         is_certain = self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding

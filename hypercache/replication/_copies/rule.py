@@ -41,7 +41,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
     closed: Epochs = Epochs()
     role: Role = Role.DETACHED
     served: int = 0  # the last epoch in which it was `Role.PRIMARY` in this boot; 0 if it has been compared with a primary since
-    is_loaded: bool = False  # whether it comes from an earlier boot, and has not been compared with a primary since
+    is_incomplete: bool = False  # whether it has not been attached since its node has started, or since it has dropped records
 
     @property
     def is_attached(self) -> bool:
@@ -128,9 +128,13 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         opened = self.open if self.is_attached else (self.open | other.open).padded()
         return replace(self, open=opened, closed=(self.closed | other.closed).trimmed())
 
+    def half_replaced(self) -> Copy:
+        """Return it after it has dropped records whose older versions have yet to arrive. It can then replace no other copy."""
+        return self if self.is_attached else replace(self, closed=Epochs(), is_incomplete=True)
+
     def loaded(self) -> Copy:
         """Return it after a restart."""
-        return Copy(self.open, self.closed, is_loaded=True)
+        return Copy(self.open, self.closed, is_incomplete=True)
 
 
 NO_COPY: Final = Copy()
@@ -141,7 +145,7 @@ class Verdict(Enum):
 
     ACCEPT = auto()
     MERGE = auto()  # the primary accepts it although the two copies have diverged, and logs that
-    DISCARD = auto()  # the primary writes its own version again
+    DISCARD = auto()  # the primary's version stays
     REFUSE = auto()  # the sender must retry, because the primary decides
 
 

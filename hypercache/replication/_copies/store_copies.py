@@ -51,6 +51,15 @@ class StoreCopies:
         """The branches of slots that this node no longer holds. It compares them only while it is not in sync."""
         return without(self.with_role(Role.BRANCH), self.placement.held)
 
+    def replaced_by(self, node_id: int, theirs: SlotCopies) -> int:
+        """Return the slots whose primary is a member with these copies, and would discard the later versions of this node."""
+        view, found = self.placement.view, 0
+        for primary, served in theirs.among(self.placement.served_by(node_id)):
+            for own, slots in self.table.among(served if primary.role is Role.PRIMARY else 0):
+                if primary.replaces(own) and not (own.is_attached and view.own_id in view.live):
+                    found |= slots
+        return found
+
     def begin_in_sync(self) -> None:
         """Begin the history of a node that is in sync, in a new cluster or at a new feature level."""
         view, count = self.placement.view, self.placement.count
@@ -58,7 +67,7 @@ class StoreCopies:
 
     def begin_loaded(self, slots: int, epoch: int) -> None:
         """Begin the history of slots whose data was loaded without one."""
-        self.update(slots, lambda _: Copy(Epochs.of(epoch), is_loaded=True))
+        self.update(slots, lambda _: Copy(Epochs.of(epoch), is_incomplete=True))
 
     def add_unknown(self, slots: int) -> None:
         """Record writes without a history in the copies that are not attached."""

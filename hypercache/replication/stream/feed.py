@@ -281,7 +281,8 @@ class Feed:
                 continue
             if self.floors.queued:
                 store = stores[self.floors.pop()]
-                self.writer.write(store.name, b"", self.framer.floor(store, self.writer.number), COPIED, None, frames)
+                if store.floor:
+                    self.writer.write(store.name, b"", self.framer.floor(store, self.writer.number), COPIED, None, frames)
                 continue
             if use_batches and len(self.outbox) >= REPLICATION_RUN_MIN_COUNT:
                 remaining -= self._add_batch(

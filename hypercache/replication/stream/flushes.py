@@ -41,9 +41,9 @@ class FloorQueue:
         return self.queued.popitem()[0]
 
     def pop_all(self, stores: Mapping[str, SourceStore]) -> dict[str, int]:
-        """Remove all stores. Return the floors of those that still exist."""
+        """Remove all stores. Return the floors of those that still exist and have one."""
         names, self.queued = self.queued, {}
-        return {name: stores[name].floor for name in names if name in stores}
+        return {name: stores[name].floor for name in names if name in stores and stores[name].floor}
 
 
 class FlushDeletions(Outbox[str]):

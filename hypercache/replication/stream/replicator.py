@@ -586,6 +586,15 @@ class RingReplicator(Sink):
         """Note the members that have keys queued under an earlier ring (`Sink`)."""
         self._queued_before_drop = {node_id for node_id, peer in self._peers.items() if peer.feed.checks_keys}
 
+    def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
+        """Keep the queued changes of those keys from being sent as deletions (`Sink`)."""
+        self._queue_collected()
+        self._plans.forget()
+        for feed in self.feeds.values():
+            feed.checks_keys |= feed.extended and not feed.is_in_sync
+            if keys is None:
+                feed.outbox.forget(store.name)
+
     def has_dropped_queued_keys(self, node_id: int) -> bool:
         """Return whether this node has dropped a slot since keys were queued for a member."""
         return node_id in self._queued_before_drop

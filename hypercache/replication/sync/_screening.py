@@ -9,7 +9,6 @@ from hypercache.changes._relocation_codec import SWAP, other_store_in
 from hypercache.changes.record_codec import stamp_in
 from hypercache.errors import MalformedMessageError
 from hypercache.slots import BRACE, hash_tag_of, slot_of
-from hypercache.store._relocation import is_swap_floor
 from hypercache.wire import Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -51,7 +50,7 @@ def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:
 
 
 def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, list[tuple[bytes, int]]]:
-    """Return the (key, stamp) pairs of stamped messages. A flush has no key, and is never undone."""
+    """Return the (key, stamp) pairs of stamped messages. A flush has no key."""
     found: dict[str, list[tuple[bytes, int]]] = {}
     for message, stamp in changes:
         if message.operation != _RECORDS:
@@ -66,11 +65,11 @@ def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str,
     return found
 
 
-def swap_floors_in(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, int]:
-    """Return the floors among stamped messages that come from a swap, by store."""
+def floors_in(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, int]:
+    """Return the floors of the flushes and swaps among stamped messages, by store."""
     floors = {}
     for message, stamp in changes:
-        if _has_floor(message) and is_swap_floor(stamp):
+        if _has_floor(message):
             floors[message.store] = stamp
             if message.operation == SWAP:
                 with suppress(MalformedMessageError):

@@ -16,7 +16,7 @@ from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
 from hypercache.replication.sync._limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.replication.sync.diff import compare, keys_of, summary, wanted_records
-from hypercache.replication.sync.job import READS_PER_WRITE, SyncJob
+from hypercache.replication.sync.job import READS_PER_WRITE, Replacer, SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.replication.sync.transfer import RecordTransfer
@@ -65,6 +65,7 @@ class AntiEntropy:
         awaited: returns the slots of a store that this node is to serve but has not yet received from their old primary, as a bit
             set (`hypercache.slots.slots_in`).
         holds_back: returns whether this node must catch up without a member that is linked.
+        replacer: replaces the copies of this node; None if all are merged.
         records: number of records sent or received by syncs.
         jobs: the running jobs by member.
         completed: called with each job that has succeeded, before its own callback.
@@ -91,6 +92,7 @@ class AntiEntropy:
         self.slices = SliceScheduler(clock, self.pace)
         self.awaited = awaited
         self.holds_back = holds_back
+        self.replacer: Replacer | None = None
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self.completed: Listeners[[SyncJob]] = Listeners()
@@ -130,6 +132,13 @@ class AntiEntropy:
         job = SyncJob(self, node_id, done, urgent=urgent)
         self.jobs.setdefault(node_id, []).append(job)
         job.compare(self.store_names() if stores is None else stores, slots)
+        return job
+
+    def sweep(self, node_id: int, store: str, slots: int) -> SyncJob:
+        """Compare a slot set with a member once, without waiting for the records that do not fit."""
+        job = SyncJob(self, node_id, lambda job, in_sync: None, retries=False)
+        self.jobs.setdefault(node_id, []).append(job)
+        job.compare((store,), slots)
         return job
 
     def repair_slots(self, node_id: int, pairs: Iterable[tuple[str, int]], done: Callable[[SyncJob, bool], None]) -> SyncJob:

@@ -73,13 +73,15 @@ class FailedNode(msgspec.Struct, eq=False):
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
     begun: bytes = b""  # as in the last unit
+    ahead: set[int] = set()  # the replicas that had units which this node lacked
 
 
 class Failover:
     """Runs a failover for each member that fails while this node is in sync.
 
-    ``has_branch`` returns whether this node has writes of its own in the slots of other primaries. It then counts as torn, unless
-    it is the only replica with a position. ``has_histories`` returns whether the cluster has feature level 6, and
+    ``branches`` returns the slots of a store in which this node has writes of its own although it is not their primary. It passes
+    no key of them on. ``has_branch`` returns whether they make the whole node count as torn, as they do at feature level 6, unless
+    it is the only replica with a position. ``has_histories`` returns whether the cluster has that level or a later one, and
     ``is_awaited`` whether a handover waits for a member.
 
     Attributes:
@@ -102,7 +104,9 @@ class Failover:
         has_branch: Callable[[], bool] = bool,
         has_histories: Callable[[], bool] = bool,
         is_awaited: Callable[[int], bool] = lambda node_id: False,
+        branches: Callable[[str], int] = lambda store: 0,
     ) -> None:
+        self._branches = branches
         self._has_branch = has_branch
         self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
@@ -299,6 +303,8 @@ class Failover:
             self._supply(failed, peer, response.position)
         failed.awaited.remove(peer)
         failed.responses.append(response)
+        if response.position > failed.position:
+            failed.ahead.add(peer)
         self._decide(failed)
 
     # Responding
@@ -357,7 +363,8 @@ class Failover:
             store = self._keyspace.stores.get(name)
             if store is not None:
                 view, count = replicator.ring.view.of(name), replicator.replicas_of(store)
-                shared = [key for key in keys if peer in view.targets(slot_of(key), count)]
+                is_branch = self._branches(name).to_bytes(SLOTS)
+                shared = [key for key in keys if peer in view.targets(slot := slot_of(key), count) and not is_branch[slot]]
                 replicator.peers[peer].feed.outbox.add_copies(name, sorted(shared))
                 self.supplied_keys += len(shared)
 

@@ -224,8 +224,11 @@ class Handover:
         for source, slots in _unsynced_replicas(new).items():
             added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
         for source, view in failed.items():
-            # They may have had another primary since, or none.
-            added[source] = added.get(source, 0) | owned & view.of(self._store).served_by((source,))
+            # They may have had another primary since, or none. The failed node may not have handed over its other slots either.
+            last = view.of(self._store)
+            added[source] = (
+                added.get(source, 0) | owned & last.served_by((source,)) | gained & last.shared_with(source, last.table.length)
+            )
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
         lost = {source: (self._unfinished.get(source, 0) | before.get(source, 0)) & ~owned for source in up}

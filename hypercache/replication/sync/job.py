@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.backoff import Backoff
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
@@ -29,7 +29,7 @@ from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, PulledSlot, SlotDigest, SlotPull, SlotPullResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
@@ -40,11 +40,27 @@ READS_PER_WRITE: Final = 4
 """Examining this many records costs about as much as writing one."""
 
 
+class Replacer(Protocol):
+    """Takes the place of sending records to a primary that replaces this node's copy (docs/internals/copies.md)."""
+
+    def replaced_slots(self, node_id: int, name: str) -> int:
+        """Return the slots of a store in which a member is such a primary (`hypercache.slots.slots_in`)."""
+
+    def replace(
+        self, node_id: int, name: str, slots: Sequence[int], hashes: Collection[int] | None, done: Callable[[bool], None]
+    ) -> int:
+        """Offer or drop the keys with some hashes, or all for None, and return their number. ``done`` gets False for a retry."""
+
+    def checks_floors(self, node_id: int, names: Iterable[str]) -> bool:
+        """Return True while a member has yet to decide on the floor of one of some stores."""
+
+
 class SyncJob:
     """Syncs some slots between this node and one member.
 
     Args:
         done: called once, with the job and whether all slots are in sync.
+        retries: whether it repeats what was refused. Otherwise it tries each slot once, and counts as failed.
 
     Attributes:
         stores: the stores to compare.
@@ -61,6 +77,7 @@ class SyncJob:
         done: Callable[[SyncJob, bool], None],
         *,
         urgent: bool = False,
+        retries: bool = True,
     ) -> None:
         self.node_id = node_id
         self.stores: tuple[str, ...] = ()
@@ -70,6 +87,7 @@ class SyncJob:
         self._anti_entropy = anti_entropy
         self._done = done
         self._urgent = urgent
+        self._may_retry = retries
         self._is_repair = False
         # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
@@ -110,6 +128,11 @@ class SyncJob:
             self._pulls.add(name, (slot,))
         self._begin()
 
+    def pull_again(self, name: str, slots: int) -> None:
+        """Pull those of a slot set that this job compares, because this node has dropped records of them."""
+        if self._has_sent:
+            self._pulls.add(name, slots_in(slots & self.slot_set))
+
     @property
     def is_pulling(self) -> bool:
         """Whether a pull is in flight."""
@@ -136,11 +159,22 @@ class SyncJob:
         peer = replicator.peers.get(self.node_id)
         acknowledged = floors if peer is None or peer.link is None else peer.feed.floors.acknowledged
         current = replicator.swap_floors_for(self.node_id)
-        if any(acknowledged.get(name, 0) < min(floor, current.get(name, 0)) for name, floor in floors.items()):
+        if self._checks_floors() or any(
+            acknowledged.get(name, 0) < min(floor, current.get(name, 0)) for name, floor in floors.items()
+        ):
             replicator.send_floors(self.node_id)
             self._timer = self._anti_entropy.clock.callLater(HANDOVER_RETRY_SECONDS, self._await_floors, floors)
         else:
             self._advance()
+
+    def _checks_floors(self) -> bool:
+        replacer = self._anti_entropy.replacer
+        return replacer is not None and replacer.checks_floors(self.node_id, self.stores)
+
+    def _replaced(self, name: str, slots: Iterable[int]) -> list[int]:
+        replacer = self._anti_entropy.replacer
+        replaced = 0 if replacer is None else replacer.replaced_slots(self.node_id, name)
+        return list(slots_in(replaced & flags_of(slots))) if replaced else []
 
     def _advance(self) -> None:
         """Schedule the next step if the windows allow, or finish if no work is left."""
@@ -152,7 +186,9 @@ class SyncJob:
             self._anti_entropy.slices.add(self._step, urgent=self._urgent)
         elif self._digests_in_flight or self._pulls.in_flight:
             return
-        elif self._retry_pulls or self._retry_chunks:
+        elif not self._may_retry:
+            self._finish(in_sync=False)
+        elif self._retry_pulls or self._retry_chunks or self._checks_floors():
             self._call_later(self._backoff.delay(self._retries), self._retry)
             self._retries += 1
         else:
@@ -278,6 +314,8 @@ class SyncJob:
         slots = tuple(due)
         anti_entropy = self._anti_entropy
         link = anti_entropy.replicator.link_to(self.node_id)
+        if replaced := self._replaced(name, slots):
+            anti_entropy.keyspace.stores[name].forget_slot_floors(replaced)
         records = known_records(anti_entropy.keyspace.stores.get(name), slots)
         summary_fits = link is None or len(records) * KNOWN_RECORD_BYTES + _FIXED_BYTES <= link.longest[SlotPull.TYPE]
         pull = SlotPull(name, tuple(map(PulledSlot, slots)), records if summary_fits else ())
@@ -289,20 +327,43 @@ class SyncJob:
     ) -> None:
         if self.over:
             return
-        if not isinstance(response, SlotPullResponse) or response.status != Status.SUCCESS:
-            if isinstance(response, LinkLostError):
-                self._finish(in_sync=False)
-                return
+        if isinstance(response, LinkLostError):
+            self._finish(in_sync=False)
+            return
+        if not isinstance(response, SlotPullResponse):
             self._slots_done(name, slots, in_sync=False)
             return
+        is_pulled = response.status == Status.SUCCESS
         # If the summary did not fit in the request, the member saw none of it, so send everything.
-        everything = response.everything or not summary_fits
-        self._moved += response.sent
+        everything = response.everything or (is_pulled and not summary_fits)
+        self._moved += response.sent if is_pulled else 0
         if (everything or response.wanted) and not all((name, slot) in self._offered for slot in slots):
             wanted = None if everything else {each.key_hash for each in response.wanted}
-            self._anti_entropy.slices.add(partial(self._send_wanted, name, slots, wanted), urgent=self._urgent)
+            self._anti_entropy.slices.add(partial(self._resolve, name, slots, wanted, is_pulled), urgent=self._urgent)
         else:
-            self._slots_done(name, slots, in_sync=True)
+            self._slots_done(name, slots, in_sync=is_pulled)
+
+    def _resolve(self, name: str, slots: tuple[int, ...], wanted: set[int] | None, is_pulled: bool) -> int:
+        """Deal with the records that the member lacks. They are also dropped after a failed pull, which may need their memory."""
+        if self.over:
+            return 0
+        replacer, replaced = self._anti_entropy.replacer, self._replaced(name, slots)
+        if replacer is None or not replaced:
+            if is_pulled:
+                return self._send_wanted(name, slots, wanted)
+            self._slots_done(name, slots, in_sync=False)
+            return 0
+
+        def done(is_replaced: bool) -> None:
+            if is_pulled and is_replaced:
+                self._offered.update((name, slot) for slot in replaced)
+                self._pulls.add(name, replaced)
+            if is_pulled and is_replaced and len(replaced) < len(slots):
+                self._send_wanted(name, tuple(slot for slot in slots if slot not in replaced), wanted)
+            else:
+                self._slots_done(name, slots, in_sync=is_pulled and is_replaced)
+
+        return replacer.replace(self.node_id, name, [slot for slot in replaced if (name, slot) not in self._offered], wanted, done)
 
     def _send_wanted(self, name: str, slots: tuple[int, ...], wanted: set[int] | None) -> int:
         """Send the member the records with the ``wanted`` key hashes; None selects all keys.

@@ -109,6 +109,45 @@ class CopyReportResponse(Message, frozen=True, gc=False):
     PARTS = ()
 
 
+class OfferedWrite(Message, frozen=True, gc=False):
+    """A write without its value; kind 0 a value or a deletion, 1 the same only for a missing key, 2 a new deadline."""
+
+    PARTS = (length("key", 4), u8("kind"), u64("hlc"), u64("origin"), u64("deadline"), blob("key"))
+    kind: int
+    hlc: int
+    origin: int
+    deadline: int  # Unix milliseconds; 0 for none
+    key: bytes
+
+
+class Offer(Message, frozen=True, gc=False):
+    """Offers the primary the writes or the floor of a copy that it replaces, from feature level 7 on; answered by OfferResponse."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x57, 0x58, True
+    PARTS = (
+        length("store", 1),
+        length("floor", 1),
+        count("writes", 4),
+        u32("discarded"),
+        text("store"),
+        blob("floor"),
+        entries("writes", OfferedWrite),
+    )
+    discarded: int  # the number of writes that the sender drops without offering them
+    store: str
+    floor: bytes  # a stamp of 16 bytes, or empty
+    writes: tuple[OfferedWrite, ...]
+
+
+class OfferResponse(Message, frozen=True, gc=False):
+    """Response to Offer: the store's floor (16 bytes), and for each write a byte that is 1 if the sender must send its record."""
+
+    TYPE = 0x58
+    PARTS = (length("floor", 1), blob("floor"), rest("wanted"))
+    floor: bytes
+    wanted: bytes
+
+
 class BranchEnded(Message, frozen=True, gc=False):
     """Tells a member of release 0.6.0 or later that writes which the sender accepted while it was cut off may be discarded."""
 

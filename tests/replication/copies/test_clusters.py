@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from hypercache.changes.units import UnitHead
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role
 from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -173,7 +174,7 @@ def test_a_branch_steps_down_instead_of_taking_over():
     cut_off(cluster, 1)
     assert (cluster.ask(2, "SET", key, "kept"), cluster.ask(1, "SET", key, "discarded")) == (b"OK", b"OK")
     merged = unclean_slots(cluster)
-    with patch.object(cluster.node(2).sharding.replication.gate, "_serves", lambda name, key: False):
+    with patch.object(cluster.node(2).sharding.replication.gate, "serves", lambda name, key: False):
         cluster.heal()
         cluster.wait(lambda: cluster.world.log.leader)
         cluster.stop(2)
@@ -262,7 +263,7 @@ def test_level_6_waits_for_a_node_that_may_have_stale_writes():
     bank.transfer(bank.successor(), 1, 2, 5)
     bank.start(bank.first)
     await_balances(bank, [100, 95, 105])
-    assert (bank.state.feature_level, bank.state.failovers) == (6, {})
+    assert (bank.state.feature_level, bank.state.failovers) == (FEATURE_LEVEL, {})
 
 
 @pytest.mark.medium

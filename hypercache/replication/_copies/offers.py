@@ -1,0 +1,97 @@
+"""The primary's side of an offer: decides which writes of a replaced copy it takes (docs/internals/copies.md)."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final
+
+from hypercache.changes.stamps import joined
+from hypercache.replication.sync._screening import IndependentKeys
+from hypercache.slots import slot_of
+from hypercache.wire import ErrorCode
+from hypercache.wire.messages import GenericError, OfferResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.net.peers.factory import PeerContext
+    from hypercache.replication._copies.gate import CopyGate
+    from hypercache.replication._dropped_stores import DroppedStores
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.store import Keyspace, Store
+    from hypercache.wire import Message
+    from hypercache.wire.messages import Offer, OfferedWrite
+
+_NOT_NOW: Final = GenericError(ErrorCode.STALE_RING, 0, "this node cannot decide on these writes now")
+
+
+class WriteKind(IntEnum):
+    """The values of `OfferedWrite.kind`."""
+
+    WHOLE = 0
+    """A value or a deletion."""
+    IF_MISSING = 1
+    """The same from an incomplete copy, whose client may have taken the key for missing."""
+    DEADLINE = 2
+
+
+class OfferHandler:
+    """Handles Offer. ``is_skewed`` returns whether a stamp is too far in the future to be accepted."""
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        gate: CopyGate,
+        dropped: DroppedStores,
+        is_skewed: Callable[[int], bool],
+    ) -> None:
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._gate = gate
+        self._dropped = dropped
+        self._is_skewed = is_skewed
+
+    def handle(self, context: PeerContext, offer: Offer) -> Message:
+        """Apply the floor and the deadlines that count, and respond with the writes that the member must send."""
+        gate, name, floor = self._gate, offer.store, int.from_bytes(offer.floor)
+        store = None if name in self._keyspace.undefined else self._keyspace.by_name(name, create=True)
+        if store is None or not self._dropped.accepts(context.link, (name,)):
+            return _NOT_NOW
+        if gate.is_unannounced(context.link) or self._replicator.changes.script_suspended():
+            return _NOT_NOW
+        # Only an unsharded store has its floor offered, so any slot stands for all.
+        slots = {0} if floor else {slot_of(each.key) for each in offer.writes}
+        if not all(gate.serves(name, slot) for slot in slots) or any(self._is_skewed(_stamp(each)) for each in offer.writes):
+            return _NOT_NOW
+        self._keyspace.advance(context.now_ms)
+        if floor > store.floor:
+            gate.decide_on_floor(context.node_id, store, floor)
+
+        later = [each for each in offer.writes if store.is_later(each.key, _stamp(each))]
+        independent = IndependentKeys(store)
+        taken = [each for each in later if gate.merges_keys_of(store) and each.key in independent and _applies(each, store)]
+        wanted = {each.key: _stamp(each) for each in taken if each.kind != WriteKind.DEADLINE}
+        for each in taken:
+            if each.kind == WriteKind.DEADLINE:
+                store.observe(_stamp(each))
+                store.set_deadline(each.key, each.deadline)
+                self._replicator.poke()
+        gate.admit(context.node_id, name, wanted)
+        gate.count_discarded(context.node_id, name, offer.discarded + len(later) - len(taken))
+        return OfferResponse(store.floor.to_bytes(16), bytes(each.key in wanted for each in offer.writes))
+
+
+def _stamp(write: OfferedWrite) -> int:
+    return joined(write.hlc, write.origin)
+
+
+def _applies(write: OfferedWrite, store: Store) -> bool:
+    """Return whether a write may replace the state of its key, which has an earlier stamp or none."""
+    if store.contains(write.key):
+        return write.kind != WriteKind.IF_MISSING
+    if write.kind == WriteKind.DEADLINE:
+        return False
+    # The key may have been deleted after that write. A miss is always right in a store that evicts, and an old value is not.
+    is_evictable = store.policy.evicts and (bool(write.deadline) or not store.policy.volatile_only)
+    return not is_evictable or _stamp(write) > store.latest_lost_tombstone

@@ -1,0 +1,211 @@
+"""The replaced node's side of a comparison with a primary: it offers its own writes, and drops the rest of what the primary lacks.
+
+The comparison then pulls those slots again, and so gets the primary's older records (docs/internals/copies.md).
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from hypercache.changes.stamps import halves
+from hypercache.errors import HyperCacheError, LinkLostError
+from hypercache.replication._copies.offers import WriteKind
+from hypercache.replication._copies.rule import Copy
+from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
+from hypercache.replication.sync._screening import IndependentKeys
+from hypercache.replication.sync.diff import keys_of
+from hypercache.replication.sync.transfer import RecordTransfer
+from hypercache.slots import ALL_SLOTS, flags_of, slot_of
+from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
+
+    from twisted.python.failure import Failure
+
+    from hypercache.replication._copies.copies import Copies
+    from hypercache.replication._copies.own_writes import OwnWrites
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.sync.job import SyncJob
+    from hypercache.store import Store
+
+
+class _InterruptedError(HyperCacheError):
+    """The primary cannot continue now, so the comparison must try again."""
+
+
+class Replacement:
+    """Replaces this node's copies by those of their primaries (`hypercache.replication.sync.job.Replacer`)."""
+
+    def __init__(self, anti_entropy: AntiEntropy, copies: Copies, own_writes: OwnWrites) -> None:
+        self._anti_entropy = anti_entropy
+        self._replicator = anti_entropy.replicator
+        self._changes = anti_entropy.replicator.changes
+        self._keyspace = anti_entropy.keyspace
+        self._copies = copies
+        self._own_writes = own_writes
+        # These last until this node is settled, by primary and store.
+        self._confirmed_floors: dict[tuple[int, str], int] = {}
+        self._floor_checks: set[tuple[int, str]] = set()
+        self._sweeps: dict[tuple[int, str], SyncJob] = {}
+        self._first_drops: dict[str, int] = {}  # by store, its stamp when it first dropped records
+        self._has_settled = False
+        copies.changed.subscribe(self._copies_changed)
+
+    def _copies_changed(self) -> None:
+        if self._copies.is_settled:
+            self._confirmed_floors.clear()
+            self._sweeps.clear()
+            self._first_drops.clear()
+            self._has_settled = True
+
+    def replaced_slots(self, node_id: int, name: str) -> int:
+        """See `Replacer`."""
+        store = self._keyspace.stores.get(name)
+        return 0 if store is None else self._copies.replaced_by(node_id, store)
+
+    # Keys
+
+    def replace(
+        self, node_id: int, name: str, slots: Sequence[int], hashes: Collection[int] | None, done: Callable[[bool], None]
+    ) -> int:
+        """See `Replacer`."""
+        store = self._keyspace.stores[name]
+        self._changes.drain()
+        stamps = {key: store.last_stamp(key) for key in keys_of(store, slots, hashes)}
+        if hashes is None:
+            # This also drops records that the primary has.
+            self._copies.update(name, flags_of(slots), Copy.detached)
+        _run(self._replace(node_id, store, stamps), done)
+        return len(stamps)
+
+    async def _replace(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> None:
+        writes, discarded = self._sort_out(store, stamps)
+        taken: list[bytes] = []
+        while writes or discarded:
+            some, writes = writes[:ANTI_ENTROPY_SLICE_COUNT], writes[ANTI_ENTROPY_SLICE_COUNT:]
+            response = await self._ask(node_id, Offer(discarded, store.name, b"", tuple(some)))
+            taken += [each.key for each, is_wanted in zip(some, response.wanted, strict=False) if is_wanted]
+            discarded = 0
+        if taken:
+            await self._send(node_id, store, taken)
+        for key in taken:
+            del stamps[key]
+        self._drop(node_id, store, [key for key, stamp in stamps.items() if store.last_stamp(key) == stamp])
+
+    def _sort_out(self, store: Store, stamps: dict[bytes, int]) -> tuple[list[OfferedWrite], int]:
+        """Return the writes to offer, and the number of those that are discarded. Older keys were deleted at the primary."""
+        copies, independent = self._copies.of(store.name), IndependentKeys(store)
+        writes, discarded = [], 0
+        for key, stamp in stamps.items():
+            copy = copies.table.at(slot_of(key))
+            if self._own_writes.includes(store, stamp) and not copies.placement.view.exclusive and key in independent:
+                writes.append(OfferedWrite(self._kind_of(store, key, copy), *halves(stamp), store.table.deadline(key) or 0, key))
+            elif not copy.is_attached and (not self._has_settled or self._own_writes.is_recent(store, stamp)):
+                discarded += 1
+        return writes, discarded
+
+    def _kind_of(self, store: Store, key: bytes, copy: Copy) -> WriteKind:
+        if store.table.stamp_of(key) and self._own_writes.is_deadline_only(store, key):
+            return WriteKind.DEADLINE
+        was_complete = self._has_settled and store.last_stamp(key) <= self._first_drops.get(store.name, math.inf)
+        return WriteKind.WHOLE if was_complete or not copy.is_incomplete else WriteKind.IF_MISSING
+
+    async def _send(self, node_id: int, store: Store, keys: list[bytes]) -> None:
+        sent: Deferred[bool] = Deferred()
+        RecordTransfer(self._anti_entropy, node_id, store.name, keys, lambda _, is_complete: sent.callback(is_complete))
+        if not await sent:
+            raise _InterruptedError("the primary has not taken all offered writes")
+        self._anti_entropy.records += len(keys)
+
+    def _drop(self, node_id: int, store: Store, keys: list[bytes]) -> None:
+        if not keys:
+            return
+        slots = flags_of(map(slot_of, keys))
+        self._require_replaced(node_id, store, slots)
+        self._first_drops.setdefault(store.name, store.stamp)
+        self._changes.forget_keys(store, keys)
+        for job in self._jobs_of(store):
+            job.pull_again(store.name, slots)
+        self._copies.update(store.name, slots, Copy.half_replaced)
+
+    # Floors
+
+    def checks_floors(self, node_id: int, names: Iterable[str]) -> bool:
+        """See `Replacer`."""
+        for name in () if self._copies.is_settled else names:
+            store, check = self._keyspace.stores.get(name), (node_id, name)
+            if store is None or store.floor <= self._confirmed_floors.get(check, store.creation_floor):
+                continue
+            if self._copies.of(name).placement.view.unsharded and self.replaced_slots(node_id, name) & flags_of((0,)):
+                if check not in self._floor_checks:
+                    self._floor_checks.add(check)
+                    _run(self._check_floor(node_id, store), partial(self._floor_checked, check))
+                return True
+        return False
+
+    async def _check_floor(self, node_id: int, store: Store) -> None:
+        offered = store.floor
+        response = await self._ask(node_id, Offer(0, store.name, offered.to_bytes(16), ()))
+        floor = self._confirmed_floors[node_id, store.name] = int.from_bytes(response.floor)
+        if floor < offered == store.floor:
+            self._require_replaced(node_id, store, flags_of((0,)))
+            self._first_drops.setdefault(store.name, store.stamp)
+            self._changes.reset(store, floor)
+            for job in self._jobs_of(store):
+                job.abort()
+            self._copies.update(store.name, ALL_SLOTS, lambda copy: copy.detached().half_replaced())
+
+    def _floor_checked(self, check: tuple[int, str], has_succeeded: bool) -> None:
+        self._floor_checks.remove(check)
+
+    # Full memory
+
+    def frees_memory(self) -> bool:
+        """Begin to drop what the primaries lack, in all slots. Return True until that has ended.
+
+        Otherwise the primaries would evict their recent keys to make room beside this node's old ones.
+        """
+        for store in () if self._copies.is_settled else list(self._keyspace.stores.values()):
+            for node_id in self._copies.reports.by_node:
+                if (
+                    (node_id, store.name) not in self._sweeps
+                    and store.count
+                    and (slots := self.replaced_slots(node_id, store.name))
+                ):
+                    self._sweeps[node_id, store.name] = self._anti_entropy.sweep(node_id, store.name, slots)
+        return not all(job.over for job in self._sweeps.values())
+
+    # Internals
+
+    def _jobs_of(self, store: Store) -> list[SyncJob]:
+        return [job for jobs in self._anti_entropy.jobs.values() for job in jobs if store.name in job.stores]
+
+    def _require_replaced(self, node_id: int, store: Store, slots: int) -> None:
+        is_current = self._keyspace.stores.get(store.name) is store and not self._changes.script_suspended()
+        if not is_current or slots & ~self.replaced_slots(node_id, store.name):
+            raise _InterruptedError("the copies have changed")
+
+    async def _ask(self, node_id: int, offer: Offer) -> OfferResponse:
+        link, answered = self._replicator.link_to(node_id), Deferred[list[Any]]()
+        if link is None or self._replicator.withholds(node_id):
+            raise LinkLostError(f"node {node_id} is away")
+        link.ask(offer, lambda _, response: answered.callback([response]), timeout=link.factory.settings.bulk_timeout)
+        (response,) = await answered
+        if not isinstance(response, OfferResponse):
+            raise _InterruptedError("the primary has not decided on the offer")
+        return response
+
+
+def _run(work: Coroutine[Any, Any, None], done: Callable[[bool], None]) -> None:
+    """Call ``done`` with whether some work has succeeded."""
+
+    def failed(failure: Failure) -> None:
+        done(False)
+        failure.trap(HyperCacheError)
+
+    ensureDeferred(work).addCallbacks(lambda _: done(True), failed)

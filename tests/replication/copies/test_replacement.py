@@ -1,0 +1,268 @@
+"""A node that returns takes its primaries' records, and gives them only the independent keys that its clients have written."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from hypercache.replication._copies.copies import Copies
+from hypercache.store import Store
+from tests.harness.simulated import KEYS, SimulatedCluster
+from tests.replication.copies.test_clusters import cut_off, settle, stat
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync
+from tests.search.nodes import apply, keys, simulated
+
+pytestmark = pytest.mark.medium
+
+with_histories = pytest.mark.parametrize("feature_level", [7, 6], indirect=True, ids="level {}".format)
+
+
+def sharded(*settings):
+    cluster = SimulatedCluster(3, "cluster.sharding=on", *settings)
+    cluster.fill()
+    cluster.run(0.5)
+    return cluster
+
+
+def fail_over(cluster, number):
+    cut_off(cluster, number)
+    cluster.wait(lambda: not cluster.state.members[number].is_alive)
+    cluster.run(0.5)
+
+
+def values(cluster, names=KEYS, store="default"):
+    """Return the values that any node has for some keys."""
+    return {cluster.node(number).keyspace.stores[store].peek(key.encode()) for number in cluster.running() for key in names}
+
+
+def for_each_key(client, command, *arguments):
+    return {client.ask(command, key, *arguments) for key in KEYS}
+
+
+def lose_tombstones(cluster, *numbers):
+    for number in numbers:
+        while cluster.node(number).keyspace.stores["default"]._tombstones.drop_some():
+            pass
+
+
+@with_histories
+def test_a_node_that_has_restarted_empty_overwrites_no_key(feature_level):
+    cluster = sharded()
+    assert for_each_key(cluster.client(1), "SET", 1000) == {b"OK"}
+    cluster.run(0.1)
+    fail_over(cluster, 3)
+    cluster.kill(3)
+    cluster.start(3)
+    cluster.run(8.0)
+    assert (for_each_key(cluster.client(3), "INCR"), cluster.ask(3, "SET", "new", "key")) == ({1}, b"OK")
+    settle(cluster)
+    assert (values(cluster), stat(cluster, "hypercache_stale_writes") >= len(KEYS)) == ({b"1000"}, True)
+    assert values(cluster, ["new"]) == {b"key" if feature_level == 7 else None}
+
+
+@pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
+@pytest.mark.parametrize(
+    ("majority", "minority", "expected"),
+    [
+        (("SET", "a"), ("SET", "b"), b"b"),
+        (("SET", "a"), ("SET", "b" * 100_000), b"b" * 100_000),
+        (("DEL",), ("SET", "b"), b"b"),
+        (("SET", "a"), ("DEL",), None),
+        (("SET", "a"), ("SET", "b", "PX", 100), None),
+        (("SET", "a"), ("PEXPIRE", 100), None),
+        (("DEL",), ("EXPIRE", 1000), None),
+        (("DEL",), ("GETEX", "EX", 1000), None),
+        (("SET", "a"), ("EXPIRE", 1000), b"a"),
+        (("PEXPIRE", 100), ("GET",), None),
+    ],
+    ids=lambda each: str(each)[:24],
+)
+def test_the_writes_of_both_sides_to_a_plain_key_have_the_result_of_their_order(majority, minority, expected, outbox):
+    cluster = sharded(f"replication.outbox={outbox}")
+    fail_over(cluster, 3)
+    for_each_key(cluster.client(1), *majority)
+    for_each_key(cluster.client(3), *minority)
+    cluster.run(0.5)
+    settle(cluster)
+    assert values(cluster) == {expected}
+    assert (min(for_each_key(cluster.client(1), "TTL")) > 0) == (expected == b"a")
+
+
+def test_a_discarded_write_does_not_weaken_the_offer_of_another_database():
+    cluster = sharded()
+    cluster.fill(1)
+    cluster.run(0.5)
+    fail_over(cluster, 3)
+    for key in KEYS:
+        cluster.ask(3, "SET", f"{{{key}}}", "stale")
+    for_each_key(cluster.client(3, 1), "SET", "later")
+    settle(cluster)
+    assert values(cluster, store="db1") == {b"later"}
+
+
+@pytest.mark.parametrize("fault", ["pause", "partition", "restart"])
+def test_a_key_stays_deleted_without_its_tombstone(fault):
+    cluster = sharded("replication.outbox=1")
+    {"pause": cluster.pause, "partition": lambda n: cut_off(cluster, n), "restart": lambda n: cluster.kill(n, durable=True)}[fault](
+        3
+    )
+    cluster.run(5.0)
+    assert for_each_key(cluster.client(1), "DEL") == {1}
+    cluster.run(0.1)
+    lose_tombstones(cluster, 1, 2)
+    with patch.object(Store, "supersede", side_effect=AssertionError("the primary must write nothing")):
+        {"pause": cluster.resume, "partition": bool, "restart": cluster.start}[fault](3)
+        settle(cluster)
+    assert values(cluster) == {None}
+
+
+@pytest.mark.parametrize(("policy", "expected"), [("allkeys-lru", None), ("volatile-lru", b"old"), ("noeviction", b"old")])
+def test_a_store_that_evicts_takes_no_write_that_may_have_been_deleted_since(policy, expected):
+    cluster = sharded("replication.outbox=1")
+    assert cluster.ask(1, "CONFIG", "SET", "maxmemory-policy", policy) == b"OK"
+    fail_over(cluster, 3)
+    cluster.ask(3, "SET", "key", "old")
+    for_each_key(cluster.client(1), "DEL")
+    cluster.run(0.1)
+    lose_tombstones(cluster, 1, 2)
+    settle(cluster)
+    assert values(cluster, ["key"]) == {expected}
+
+
+def test_the_old_keys_of_a_full_node_displace_no_recent_ones():
+    cluster = SimulatedCluster(3, "cluster.sharding=on", "memory.maxmemory=4mb", "replication.outbox=100")
+    assert cluster.ask(1, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru") == b"OK"
+
+    def write(prefix):
+        client = cluster.client(1)
+        for batch in range(60):
+            client.ask("MSET", *[word for i in range(20) for word in (f"{prefix}{batch}:{i}", "v" * 4000)])
+        cluster.run(2.0)
+        return set(cluster.node(1).keyspace.stores["default"].keys())
+
+    write("old")
+    cluster.pause(3)
+    cluster.run(15.0)
+    recent = write("new")
+    lose_tombstones(cluster, 1, 2)
+    cluster.resume(3)
+    settle(cluster)
+    for number in cluster.running():
+        kept = set(cluster.node(number).keyspace.stores["default"].keys())
+        assert (kept <= recent, len(kept) > 0.85 * len(recent)) == (True, True), (len(kept & recent), len(kept), len(recent))
+
+
+@pytest.mark.parametrize("flush", [[("FLUSHALL",)], [("MULTI",), ("FLUSHALL",), ("EXEC",)]], ids=["command", "transaction"])
+def test_a_node_that_is_cut_off_refuses_to_flush_an_exclusive_store(flush):
+    bank = Bank("off", "cluster.sharding=on")
+    bank.set_sharding("on", "db1")
+    client = bank.client(bank.third, 1)
+    fail_over(bank, bank.third)
+    assert "CLUSTERDOWN" in str([client.ask(*each) for each in flush][-1])
+    bank.heal()
+    await_balances(bank, [100, 100, 100])
+
+
+@with_histories
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("size", [3, 4])
+def test_a_flush_is_discarded_with_its_transaction(feature_level, size, restarts):
+    bank = Bank("off", size=size)
+    client = bank.client(bank.first)
+    bank.partition([bank.first], set(bank.running()) - {bank.first})
+    replies = client.send_all(("MULTI",), ("FLUSHDB",), ("SET", "a", 300), ("EXEC",))
+    bank.run(5.0)
+    assert replies[-1] == [b"OK", b"OK"]
+    if restarts:
+        bank.kill(bank.first, durable=True)
+        bank.start(bank.first)
+    bank.heal()
+    await_balances(bank, [100, 100, 100])
+    assert bank.balances(bank.first) == [100, 100, 100]
+
+
+def test_a_discarded_swap_changes_nothing_at_the_primary():
+    bank = Bank("off")
+    bank.set_sharding("off", "db1")
+    stamps = [bank.node(bank.second).keyspace.stores["default"].last_stamp(b"a")] * 3
+    bank.stall(bank.second, bank.third)
+    bank.send(bank.first, "SWAPDB", 0, 1)
+    bank.run(0.1)
+    assert bank.balances(bank.first) == [0, 0, 0]
+    bank.kill(bank.first, durable=True)
+    bank.successor()
+    bank.start(bank.first)
+    await_in_sync(bank, 1, 2, 3)
+    assert [bank.node(each).keyspace.stores["default"].last_stamp(b"a") for each in bank.running()] == stamps
+    assert bank.counts("db1") == [0, 0, 0]
+
+
+def test_an_index_follows_the_keys_and_the_flush_that_its_node_drops():
+    cluster = simulated(3)
+    cluster.set_sharding("off")
+    primary = cluster.primary()
+    apply(cluster.client(primary), [["FT.CREATE", "idx", "SCHEMA", "t", "TAG"], ["HSET", "kept", "t", "old"]])
+    for first in (("HSET", "kept", "t", "stale"), ("FLUSHDB",)):
+        cluster.run(0.5)
+        client = cluster.client(primary)
+        cluster.partition([primary], {1, 2, 3} - {primary})
+        client.send_all(("MULTI",), first, ("HSET", "added", "t", "stale"), ("EXEC",))
+        cluster.run(10.0)
+        settle(cluster)
+        assert (cluster.primary(), *(keys(cluster.client(primary), f"@t:{{{tag}}}") for tag in ("old", "stale"))) == (
+            primary,
+            "kept",
+            "",
+        )
+
+
+@with_histories
+@pytest.mark.parametrize("cut", [1, 3])
+def test_a_failover_during_a_handover_discards_the_writes_of_the_old_primary(feature_level, cut):
+    cluster = sharded()
+    cluster.kill(2, durable=True)
+    cluster.run(3.0)
+    with patch.object(Copies, "is_complete", lambda _: False):
+        cluster.start(2)
+        cluster.run(3.0)
+        assert not cluster.state.members[2].may_be_primary
+        cluster.partition([cut], {1, 2, 3} - {cut})
+    cluster.run(8.0)
+    tagged = [f"{{{key}}}" for key in KEYS]
+    for number, value in ((2, "confirmed"), (cut, "stale")):
+        client = cluster.client(number)
+        assert ({client.ask("SET", key, value) for key in tagged}, client.ask("WAIT", 1, 100)) == ({b"OK"}, int(number == 2))
+    settle(cluster)
+    assert values(cluster, tagged) == {b"confirmed"}
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_branches_of_one_store_do_not_tear_another(is_killed):
+    bank = Bank("off")
+    bank.set_sharding("on", "db1")
+    for number in bank.replicas:
+        bank.partition([number], {1, 2, 3} - {number})
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.kill(*[bank.first] * is_killed, durable=True)
+    bank.run(4.0)
+    for number in (bank.second, bank.third):
+        assert for_each_key(bank.client(number, 1), "SET", number) == {b"OK"}
+    bank.world.wires.heal_pairs([(bank.second, bank.third), (bank.third, bank.second)])
+    bank.run(3.0)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(*[bank.first] * is_killed)
+    bank.heal()
+    await_balances(bank, [100, 95, 105])
+
+
+def test_a_confirmed_write_that_only_a_branch_has_survives_the_failover():
+    bank = Bank("on")
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.run(0.1)
+    bank.kill(bank.first)
+    cut_off(bank, bank.third)
+    assert bank.ask(bank.third, "SET", "{bank}other", 1) == b"OK"
+    settle(bank)
+    assert [bank.balances(number) for number in bank.running()] == [[70, 130, 100]] * 2
