@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def login_checksums(user: User) -> tuple[int, ...]:
-    """Return 16 bits for each of a user's passwords: enough to tell two apart, and too few to recover one."""
+    """Return 16 bits for each of a user's passwords: enough to tell two apart, but many passwords have each value."""
     passwords = (b"nopass",) if user.nopass else user.passwords or (b"",)
     return tuple(zlib.crc32(each) & 0xFFFF for each in passwords)
 

@@ -165,6 +165,9 @@ class Router(Protocol):
     def has_peers(self) -> bool:
         """Whether other nodes hold data."""
 
+    def count_of(self, store: Any) -> int:
+        """Return a store's replica count."""
+
     @property
     def refuses_a_store(self) -> bool:
         """Whether this node is cut off from the majority, and an unsharded store is served only there."""

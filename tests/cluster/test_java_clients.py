@@ -91,10 +91,12 @@ def test_broadcast_client_is_closed_if_a_node_returns_without_a_link_to_its_prox
 
 
 @pytest.mark.medium
-def test_graceful_stop_of_the_only_replica_closes_the_broadcast_clients_of_that_store() -> None:
-    cluster, proxy = cluster_with_entry("proxy")
+@pytest.mark.parametrize(("default", "store"), [(3, "single"), (1, None)])
+def test_graceful_stop_of_the_only_replica_closes_the_broadcast_clients_of_that_store(default: int, store: object) -> None:
+    cluster = SimulatedCluster(3, f"replication.replicas={default}")
+    proxy = cluster.add_proxy()
     assert cluster.ask_and_run(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
-    clients = [CachingClient(cluster, number, "BCAST", store="single") for number in (1, proxy)]
+    clients = [CachingClient(cluster, number, "BCAST", store=store) for number in (1, proxy)]
     cluster.stop(3)
     cluster.run(1.0)
     assert [each.connection.is_closed for each in clients] == [True, True]

@@ -7,7 +7,7 @@ to all nodes, like channel subscriptions.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.clients.pubsub import send_interests
 from hypercache.resp.pubsub.channels import PREFIX
@@ -18,6 +18,8 @@ from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.pubsub.tracking import Trackers
     from hypercache.ring import View
@@ -28,7 +30,8 @@ _WHOLE_STORE: Final = 0xFFFF
 class RemoteTracking:
     """Passes invalidations from other nodes to this node's tracking clients."""
 
-    def __init__(self, trackers: Trackers) -> None:
+    def __init__(self, trackers: Trackers, replicas_of: Callable[[Any], int] = lambda store: store.replicas) -> None:
+        self._replicas_of = replicas_of
         self._trackers = trackers
         # The prefixes sent over each link.
         self._sent: dict[PeerLink, frozenset[bytes]] = {}
@@ -51,7 +54,7 @@ class RemoteTracking:
         self._trackers.invalidate_all(only_elsewhere=True)
         if self._has_sent_all_changes(link):
             # The keys of a store with one replica leave with their node.
-            self._trackers.close_broadcast_clients(lambda store: store.replicas == 1)
+            self._trackers.close_broadcast_clients(lambda store: self._replicas_of(store) == 1)
         else:
             self._trackers.close_broadcast_clients()
 

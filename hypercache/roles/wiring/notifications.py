@@ -25,7 +25,7 @@ def connect_notifications(
     on_prefix_interest: PrefixInterest = lambda *_: None,
 ) -> RemoteTracking:
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the receiver of the invalidations."""
-    tracking = RemoteTracking(server.trackers)
+    tracking = RemoteTracking(server.trackers, lambda store: 0 if server.router is None else server.router.count_of(store))
     pubsub = ClusterPubSub(
         server.channels,
         clock,
