@@ -137,7 +137,7 @@ class Applier:
     Attributes:
         replay: ``replay(key, value, commands)`` runs a delta on a value and returns the result, or None if it cannot run here. If
             unset, peers must send full values.
-        frees_memory: called when memory is full. It returns True if the primary must retry without evicting.
+        free_memory: called when memory is full. It returns True if the primary must retry without evicting.
         skewed: number of stamps that were too far in the future.
         refuses_quorum: if True, changes to quorum stores are refused. Their primaries replicate with messages that carry the view.
     """
@@ -153,7 +153,7 @@ class Applier:
         self.keyspace = keyspace
         self._skew_max_ms = skew_max_ms
         self.skewed = 0
-        self.frees_memory: Callable[[], bool] = bool
+        self.free_memory: Callable[[], bool] = bool
         self.replay = replay
         self.refuses_quorum = refuses_quorum
 
@@ -204,7 +204,7 @@ class Applier:
 
     def full_response(self) -> ReplicateResponse:
         """Return the response to a change for which there is no memory."""
-        return RETRY_LATER if self.frees_memory() else FULL
+        return RETRY_LATER if self.free_memory() else FULL
 
     def is_skewed(self, stamp_ms: int, now_ms: int) -> bool:
         """Return True, and count it, if a stamp's time is too far in the future."""

@@ -190,6 +190,7 @@ class Replication:
         )
         self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
         self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies, self.own_writes)
+        self.gate.arriving.subscribe(self._replacement.make_way)
         self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
         self.gate.on_merge.subscribe(self.lost_writes.merged)
         _, self.catching_up, self.handover = self.groups.sharded
@@ -246,7 +247,7 @@ class Replication:
         """Return the handlers for replication messages from peers."""
         acks = BatchedAcks(self._clock)
         gate = GateSwitch(lambda: self.gate if self.copies.is_enabled else self.stale_writes, self.dropped_stores.accepts)
-        applier.frees_memory = self._replacement.frees_memory
+        applier.free_memory = self._replacement.free_memory
         return [
             ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, gate, self.non_members),
             SyncHandler(CopyReport, self.copies.reports.handle),

@@ -89,6 +89,10 @@ class TrackingSink(Sink):
         """Invalidate keys changed by other nodes."""
         self._trackers.changes(store.name, keys)
 
+    def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
+        """Invalidate discarded writes. Their primary changes nothing, and so does not broadcast them."""
+        self._broadcast(keys or ())
+
     def invalidated(self, store: Store, keys: Collection[bytes]) -> None:
         """Invalidate expired keys. Of all replicas, only the primary broadcasts them."""
         writer, self._trackers.writer = self._trackers.writer, None

@@ -7,15 +7,17 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
 
+from hypercache.changes.record_codec import SETS
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.rule import NO_COPY, Role, Verdict, judge
 from hypercache.replication.sync._screening import IndependentKeys, discard, floors_in, merges_all_writes, versions_by_store
 from hypercache.slots import SLOTS, flags_of, hash_tag_of, slot_of
 from hypercache.store._relocation import is_swap_floor
+from hypercache.wire import Operation
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from hypercache.changes.units import Part
     from hypercache.cluster_state.state import ControlState
@@ -50,6 +52,7 @@ class CopyGate:
         discarded: number of stale writes discarded.
         merged: number of writes taken from copies that had diverged.
         on_merge: called when versions are taken by their stamps, also those of independent keys.
+        arriving: called with a member, a store and the versions that this node, while not settled, is about to apply outside units.
     """
 
     def __init__(
@@ -69,6 +72,7 @@ class CopyGate:
     ) -> None:
         self.discarded = self.merged = 0
         self.on_merge: Listeners[[]] = Listeners()
+        self.arriving: Listeners[[int, str, Sequence[tuple[bytes, int]]]] = Listeners()
         self._keyspace = keyspace
         self._replicator = replicator
         self._ring = replicator.ring
@@ -102,7 +106,8 @@ class CopyGate:
         if stream is None or not self._copies.is_enabled:
             return
         stream.screened = node_id not in self._ring.committed.live or self._is_early(node_id) or self._judged(node_id) is not None
-        if self._logged and not stream.screened:
+        if (self._logged or self._admitted) and not stream.screened:
+            self._admitted.pop(node_id, None)
             self._logged = {each for each in self._logged if each[0] != node_id}
 
     def is_unannounced(self, link: PeerLink) -> bool:
@@ -170,6 +175,10 @@ class CopyGate:
         """Return True if both sides of a partition may write a store's independent keys."""
         return self._merges_partitions and not self._copies.of(store.name).placement.view.exclusive
 
+    def trusts(self, node_id: int) -> bool:
+        """Return True if a member has not reported that it has copies which may be replaced."""
+        return self._judged(node_id) is None
+
     def admit(self, node_id: int, name: str, versions: Mapping[bytes, int]) -> None:
         """Accept some offered versions, once, when a member sends them."""
         self._admitted.setdefault(node_id, {}).update({(name, key): stamp for key, stamp in versions.items()})
@@ -196,14 +205,23 @@ class CopyGate:
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
         """Return False if a change outside a unit must be refused."""
-        return self._accepts_stream(link, [(message, stamp)])
+        is_accepted = self._accepts_stream(link, [(message, stamp)])
+        if is_accepted and not self._copies.is_settled and (message.operation in SETS or message.operation == Operation.DELETE):
+            self.arriving(link.node_id, message.store, [(message.key, stamp)])
+        return is_accepted
 
     def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
         """Return False if the records of a comparison, given as (key, stamp) pairs, must be refused."""
         if self.is_unannounced(link):
             return False
         report = self._judged(link.node_id)
-        return report is None or self._accepts(link.node_id, report, name, versions, is_own_write=False)
+        if report is None and self._copies.is_settled:
+            return True
+        versions = list(versions)
+        is_accepted = report is None or self._accepts(link.node_id, report, name, versions, is_own_write=False)
+        if is_accepted and not self._copies.is_settled:
+            self.arriving(link.node_id, name, versions)
+        return is_accepted
 
     def _accepts_stream(self, link: PeerLink, changes: list[tuple[ReplicateData, int]]) -> bool:
         if self.is_unannounced(link):
@@ -255,7 +273,12 @@ class CopyGate:
         A sharded store has no one primary that could discard a flush, and the storage tier's records cannot be written again.
         """
         is_sharded = not self._copies.of(store.name).placement.view.unsharded
-        return is_sharded or store.backing is not None or not has_majority_side(self._state()) or self._offers(report, store, b"")
+        return (
+            is_sharded
+            or store.backing is not None
+            or not has_majority_side(self._state())
+            or self._merges_if_independent(report, store, b"")
+        )
 
     def _take_floor(self, store: Store, floor: int) -> None:
         # The other replicas refuse the floor until they get it from this node.
@@ -284,7 +307,7 @@ class CopyGate:
                 taken[key] = stamp
             elif is_one_way:
                 is_refused = True
-            elif self._offers(report, store, key) and key in independent:
+            elif self._merges_if_independent(report, store, key) and key in independent:
                 taken[key] = stamp
             elif verdict is Verdict.DISCARD and not self._is_skewed(stamp):
                 stale[key] = stamp
@@ -322,7 +345,7 @@ class CopyGate:
         known = (each.copies.of(name).at(slot) for each in self._copies.reports.reachable())
         return judge(own, sender, is_primary=placement.primary(slot) == committed.own_id, is_own_write=is_own_write, known=known)
 
-    def _offers(self, report: Report, store: Store, key: bytes) -> bool:
+    def _merges_if_independent(self, report: Report, store: Store, key: bytes) -> bool:
         """Return True if a member's version of a key is merged by stamp if the key is independent."""
         if self._copies.of(store.name).placement.view.exclusive:
             return False

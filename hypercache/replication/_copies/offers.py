@@ -64,6 +64,9 @@ class OfferHandler:
         slots = {0} if floor else {slot_of(each.key) for each in offer.writes}
         if not all(gate.serves(name, slot) for slot in slots) or any(self._is_skewed(_stamp(each)) for each in offer.writes):
             return _NOT_NOW
+        if floor > store.floor and gate.trusts(context.node_id):
+            # Its report is still on the way.
+            return _NOT_NOW
         self._keyspace.advance(context.now_ms)
         if floor > store.floor:
             gate.decide_on_floor(context.node_id, store, floor)
@@ -74,8 +77,8 @@ class OfferHandler:
         wanted = {each.key: _stamp(each) for each in taken if each.kind != WriteKind.DEADLINE}
         for each in taken:
             if each.kind == WriteKind.DEADLINE:
-                store.observe(_stamp(each))
-                store.set_deadline(each.key, each.deadline)
+                # As a revision, it replaces the member's value and loses to any later write.
+                store.apply_deadline(each.key, each.deadline, _stamp(each) + 1, 0, relay=True)
                 self._replicator.poke()
         gate.admit(context.node_id, name, wanted)
         gate.count_discarded(context.node_id, name, offer.discarded + len(later) - len(taken))

@@ -53,10 +53,12 @@ class OwnWrites(Sink):
         return stamp > self._replicated.get(store.name, 0)
 
     def includes(self, store: Store, stamp: int) -> bool:
-        """Return whether a stamp is that of a recent write of this node, or of a revision of one."""
+        """Return whether a stamp is that of a recent write that has entered the cluster here. A non-member brings its own stamp."""
+        if not self.is_recent(store, stamp):
+            return False
         origin = origin_of(stamp)
-        is_own = 0 <= origin - self._replicator.ring.committed.own_id < REVISIONS_COUNT and origin not in self._replicator.peers
-        return is_own and self.is_recent(store, stamp)
+        is_of_peer = any(0 <= origin - node_id < REVISIONS_COUNT for node_id in self._replicator.peers)
+        return origin == self._replicator.ring.committed.own_id or not is_of_peer
 
     def is_deadline_only(self, store: Store, key: bytes) -> bool:
         """Return whether this node has changed a key's deadline, and not its value."""

@@ -1,15 +1,18 @@
-"""The replaced node's side of a comparison with a primary: it offers its own writes, and drops the rest of what the primary lacks.
+"""The replaced node's side of a comparison with a primary (docs/internals/copies.md).
 
-The comparison then pulls those slots again, and so gets the primary's older records (docs/internals/copies.md).
+It offers its own writes. It then asks for the other keys that the primary does not have in its version, as if it lacked them, and
+keeps each until the primary's version has arrived or there is none.
 """
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
+from xxhash import xxh64_intdigest
 
 from hypercache.changes.stamps import halves
 from hypercache.errors import HyperCacheError, LinkLostError
@@ -17,13 +20,14 @@ from hypercache.replication._copies.offers import WriteKind
 from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync._screening import IndependentKeys
-from hypercache.replication.sync.diff import keys_of
+from hypercache.replication.sync.diff import keys_of, known_records, slot_pull
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, flags_of, slot_of
-from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse
+from hypercache.wire import Extension, Message, More, Status
+from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
+    from collections.abc import Callable, Collection, Coroutine, Sequence
 
     from twisted.python.failure import Failure
 
@@ -33,9 +37,20 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.job import SyncJob
     from hypercache.store import Store
 
+_Response = TypeVar("_Response", bound=Message)
+
 
 class _InterruptedError(HyperCacheError):
     """The primary cannot continue now, so the comparison must try again."""
+
+
+class _Overwrite(msgspec.Struct, eq=False):
+    """A pull whose records replace later ones."""
+
+    node_id: int
+    store: Store
+    stamps: dict[bytes, int]  # the local versions of the keys that have not arrived
+    has_missed: bool = False  # whether a record could not replace its key
 
 
 class Replacement:
@@ -48,17 +63,20 @@ class Replacement:
         self._keyspace = anti_entropy.keyspace
         self._copies = copies
         self._own_writes = own_writes
-        # These last until this node is settled, by primary and store.
-        self._confirmed_floors: dict[tuple[int, str], int] = {}
+        self._overwrites: list[_Overwrite] = []
+        # By primary and store. A later floor comes from that primary, unless the ring or this node's suspicions change.
+        self._confirmed_floors: set[tuple[int, str]] = set()
         self._floor_checks: set[tuple[int, str]] = set()
+        # These last until this node is settled.
         self._sweeps: dict[tuple[int, str], SyncJob] = {}
         self._first_drops: dict[str, int] = {}  # by store, its stamp when it first dropped records
         self._has_settled = False
         copies.changed.subscribe(self._copies_changed)
+        copies.reports.received.subscribe(self.check_floors)
+        self._replicator.ring.changed.subscribe(lambda old, new: self._confirmed_floors.clear())
 
     def _copies_changed(self) -> None:
         if self._copies.is_settled:
-            self._confirmed_floors.clear()
             self._sweeps.clear()
             self._first_drops.clear()
             self._has_settled = True
@@ -71,31 +89,39 @@ class Replacement:
     # Keys
 
     def replace(
-        self, node_id: int, name: str, slots: Sequence[int], hashes: Collection[int] | None, done: Callable[[bool], None]
+        self,
+        node_id: int,
+        name: str,
+        slots: Sequence[int],
+        hashes: Collection[int] | None,
+        done: Callable[[bool], None],
+        *,
+        at_once: bool,
     ) -> int:
         """See `Replacer`."""
         store = self._keyspace.stores[name]
         self._changes.drain()
         stamps = {key: store.last_stamp(key) for key in keys_of(store, slots, hashes)}
-        if hashes is None:
-            # This also drops records that the primary has.
-            self._copies.update(name, flags_of(slots), Copy.detached)
-        _run(self._replace(node_id, store, stamps), done)
+        _run(self._replace(node_id, store, slots, stamps, at_once=at_once), done)
         return len(stamps)
 
-    async def _replace(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> None:
+    async def _replace(self, node_id: int, store: Store, slots: Sequence[int], stamps: dict[bytes, int], *, at_once: bool) -> None:
         writes, discarded = self._sort_out(store, stamps)
         taken: list[bytes] = []
         while writes or discarded:
             some, writes = writes[:ANTI_ENTROPY_SLICE_COUNT], writes[ANTI_ENTROPY_SLICE_COUNT:]
-            response = await self._ask(node_id, Offer(discarded, store.name, b"", tuple(some)))
+            response = await self._ask(node_id, Offer(discarded, store.name, b"", tuple(some)), OfferResponse)
             taken += [each.key for each, is_wanted in zip(some, response.wanted, strict=False) if is_wanted]
             discarded = 0
         if taken:
             await self._send(node_id, store, taken)
         for key in taken:
             del stamps[key]
-        self._drop(node_id, store, [key for key, stamp in stamps.items() if store.last_stamp(key) == stamp])
+        if at_once:
+            self._drop_early(node_id, store, stamps)
+        else:
+            # Also without keys: the response follows the replication of the offered writes.
+            await self._overwrite(_Overwrite(node_id, store, stamps), slots)
 
     def _sort_out(self, store: Store, stamps: dict[bytes, int]) -> tuple[list[OfferedWrite], int]:
         """Return the writes to offer, and the number of those that are discarded. Older keys were deleted at the primary."""
@@ -122,37 +148,70 @@ class Replacement:
             raise _InterruptedError("the primary has not taken all offered writes")
         self._anti_entropy.records += len(keys)
 
-    def _drop(self, node_id: int, store: Store, keys: list[bytes]) -> None:
-        if not keys:
-            return
+    async def _overwrite(self, overwrite: _Overwrite, slots: Sequence[int]) -> None:
+        node_id, store, omitted = overwrite.node_id, overwrite.store, set(map(xxh64_intdigest, overwrite.stamps))
+        known = tuple(each for each in known_records(store, slots) if each.key_hash not in omitted)
+        self._overwrites.append(overwrite)
+        try:
+            response = await self._ask(
+                node_id, slot_pull(store.name, slots, known, self._replicator.link_to(node_id)), SlotPullResponse
+            )
+        finally:
+            self._overwrites.remove(overwrite)
+        if response.status != Status.SUCCESS or overwrite.has_missed:
+            raise _InterruptedError("some records of the primary have not arrived")
+        self._drop(node_id, store, overwrite.stamps)
+
+    def make_way(self, node_id: int, name: str, versions: Sequence[tuple[bytes, int]]) -> None:
+        """Drop the later versions that would keep a member's records, given as (key, stamp) pairs, from being applied now."""
+        for each in self._overwrites:
+            if (each.node_id, each.store.name) == (node_id, name):
+                later = {key: own for key, stamp in versions if (own := each.stamps.pop(key, 0)) > stamp}
+                try:
+                    self._drop(node_id, each.store, later)
+                except _InterruptedError:
+                    each.has_missed = True
+
+    def _drop(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> int:
+        """Drop the keys that still have these stamps, and return their slots."""
+        keys = [key for key, stamp in stamps.items() if store.last_stamp(key) == stamp]
         slots = flags_of(map(slot_of, keys))
-        self._require_replaced(node_id, store, slots)
-        self._first_drops.setdefault(store.name, store.stamp)
-        self._changes.forget_keys(store, keys)
-        for job in self._jobs_of(store):
-            job.pull_again(store.name, slots)
-        self._copies.update(store.name, slots, Copy.half_replaced)
+        if keys:
+            self._require_replaced(node_id, store, slots)
+            self._changes.forget_keys(store, keys)
+        return slots
+
+    def _drop_early(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> None:
+        """Drop keys before the primary's versions have arrived."""
+        if slots := self._drop(node_id, store, stamps):
+            self._first_drops.setdefault(store.name, store.stamp)
+            for job in self._jobs_of(store):
+                job.pull_again(store.name, slots)
+            self._copies.update(store.name, slots, Copy.half_replaced)
 
     # Floors
 
-    def checks_floors(self, node_id: int, names: Iterable[str]) -> bool:
-        """See `Replacer`."""
-        for name in () if self._copies.is_settled else names:
-            store, check = self._keyspace.stores.get(name), (node_id, name)
-            if store is None or store.floor <= self._confirmed_floors.get(check, store.creation_floor):
+    def check_floors(self, node_id: int) -> bool:
+        """See `Replacer`. A node also has the floors of the stores that it does not hold."""
+        is_waiting = False
+        for store in () if self._copies.is_settled else list(self._keyspace.stores.values()):
+            check = node_id, store.name
+            if store.floor <= store.creation_floor or check in self._confirmed_floors:
                 continue
-            if self._copies.of(name).placement.view.unsharded and self.replaced_slots(node_id, name) & flags_of((0,)):
+            if self._copies.of(store.name).placement.view.unsharded and self.replaced_slots(node_id, store.name) & flags_of((0,)):
+                is_waiting = True
                 if check not in self._floor_checks:
                     self._floor_checks.add(check)
                     _run(self._check_floor(node_id, store), partial(self._floor_checked, check))
-                return True
-        return False
+        return is_waiting
 
     async def _check_floor(self, node_id: int, store: Store) -> None:
         offered = store.floor
-        response = await self._ask(node_id, Offer(0, store.name, offered.to_bytes(16), ()))
-        floor = self._confirmed_floors[node_id, store.name] = int.from_bytes(response.floor)
-        if floor < offered == store.floor:
+        response = await self._ask(node_id, Offer(0, store.name, offered.to_bytes(16), ()), OfferResponse)
+        floor = int.from_bytes(response.floor)
+        if floor >= offered:
+            self._confirmed_floors.add((node_id, store.name))
+        elif offered == store.floor:
             self._require_replaced(node_id, store, flags_of((0,)))
             self._first_drops.setdefault(store.name, store.stamp)
             self._changes.reset(store, floor)
@@ -165,7 +224,12 @@ class Replacement:
 
     # Full memory
 
-    def frees_memory(self) -> bool:
+    @property
+    def lacks_memory(self) -> bool:
+        """See `Replacer`."""
+        return bool(self._sweeps)
+
+    def free_memory(self) -> bool:
         """Begin to drop what the primaries lack, in all slots. Return True until that has ended.
 
         Otherwise the primaries would evict their recent keys to make room beside this node's old ones.
@@ -190,14 +254,15 @@ class Replacement:
         if not is_current or slots & ~self.replaced_slots(node_id, store.name):
             raise _InterruptedError("the copies have changed")
 
-    async def _ask(self, node_id: int, offer: Offer) -> OfferResponse:
+    async def _ask(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:
         link, answered = self._replicator.link_to(node_id), Deferred[list[Any]]()
         if link is None or self._replicator.withholds(node_id):
             raise LinkLostError(f"node {node_id} is away")
-        link.ask(offer, lambda _, response: answered.callback([response]), timeout=link.factory.settings.bulk_timeout)
+        timeout, extension = link.factory.settings.bulk_timeout, Extension(more=More(view=self._replicator.ring.view.version))
+        link.ask(request, lambda _, response: answered.callback([response]), timeout=timeout, extension=extension)
         (response,) = await answered
-        if not isinstance(response, OfferResponse):
-            raise _InterruptedError("the primary has not decided on the offer")
+        if not isinstance(response, expected):
+            raise _InterruptedError("the primary has refused the request")
         return response
 
 

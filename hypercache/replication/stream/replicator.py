@@ -442,15 +442,18 @@ class RingReplicator(Sink):
         """Return the stores whose floors a member gets. Quorum stores have none.
 
         Without the records above it, the floor of a swap would empty a replica. So only replicas send it, to or from the primary.
+        Only replicas learn that the flush of an unsharded store was discarded, so no other node passes that on either.
         """
 
-        def may_send_swap(store: Store) -> bool:
+        def may_send(store: Store) -> bool:
             view, count = self.ring.view.of(store.name), self.replicas_of(store)
+            if not is_swap_floor(store.floor):
+                return not view.unsharded or bool(view.has(count))
             has_primary = not view.unsharded or view.primaries_by(count)[0] in (view.own_id, node_id)
             return bool(view.slots_of(count)) and (has_primary or with_all_keys)
 
         stores = (each for each in self._keyspace.stores.values() if each.level != QUORUM)
-        return {each.name: each for each in stores if not is_swap_floor(each.floor) or may_send_swap(each)}
+        return {each.name: each for each in stores if may_send(each)}
 
     # Changes
 

@@ -13,14 +13,17 @@ import xxhash
 from hypercache.changes.stamps import halves, joined
 from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.sync.pulls import later
-from hypercache.wire.messages import KnownRecord, WantedRecord
+from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, WantedRecord
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
+    from hypercache.net.peers.protocol import PeerLink
+
 KNOWN_RECORD_BYTES: Final = 24
 """Encoded size of one entry in a SlotPull."""
 
+_REQUEST_BYTES: Final = 512
 _WANTED_RECORD_BYTES: Final = 8
 _RESPONSE_BYTES: Final = 64
 """Maximum size of a SlotPullResponse, excluding its entries."""
@@ -62,6 +65,12 @@ def known_records(store: SlottedStore | None, slots: Iterable[int]) -> tuple[Kno
     if store is None:
         return ()
     return tuple([KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp in summary(store, slots)])
+
+
+def slot_pull(store: str, slots: Iterable[int], records: tuple[KnownRecord, ...], link: PeerLink | None) -> SlotPull:
+    """Return the request for some slots. It lists no records if they do not fit into a frame, and so gets all."""
+    fits = link is None or len(records) * KNOWN_RECORD_BYTES + _REQUEST_BYTES <= link.longest[SlotPull.TYPE]
+    return SlotPull(store, tuple(map(PulledSlot, slots)), records if fits else ())
 
 
 def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor: int) -> Difference:

@@ -21,12 +21,12 @@ from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_SLOTS_FIRST_COUNT,
     HANDOVER_RETRY_SECONDS,
 )
-from hypercache.replication.sync.diff import KNOWN_RECORD_BYTES, known_records
+from hypercache.replication.sync.diff import known_records, slot_pull
 from hypercache.replication.sync.pulls import Pulls, batch
 from hypercache.replication.sync.transfer import RecordTransfer, send_in_unit
 from hypercache.slots import flags_of, slots_in
 from hypercache.wire import ErrorCode, Extension, More, Status
-from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, PulledSlot, SlotDigest, SlotPull, SlotPullResponse
+from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, SlotDigest, SlotPullResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _DIGEST_REQUESTS_MAX: Final = 4
-_FIXED_BYTES: Final = 512
 READS_PER_WRITE: Final = 4
 """Examining this many records costs about as much as writing one."""
 
@@ -43,16 +42,30 @@ READS_PER_WRITE: Final = 4
 class Replacer(Protocol):
     """Takes the place of sending records to a primary that replaces this node's copy (docs/internals/copies.md)."""
 
+    @property
+    def lacks_memory(self) -> bool:
+        """Whether this node has refused records for lack of memory since it was last settled."""
+
     def replaced_slots(self, node_id: int, name: str) -> int:
         """Return the slots of a store in which a member is such a primary (`hypercache.slots.slots_in`)."""
 
     def replace(
-        self, node_id: int, name: str, slots: Sequence[int], hashes: Collection[int] | None, done: Callable[[bool], None]
+        self,
+        node_id: int,
+        name: str,
+        slots: Sequence[int],
+        hashes: Collection[int] | None,
+        done: Callable[[bool], None],
+        *,
+        at_once: bool,
     ) -> int:
-        """Offer or drop the keys with some hashes, or all for None, and return their number. ``done`` gets False for a retry."""
+        """Offer or overwrite the keys with some hashes, or all for None, and return their number. ``done`` gets False for a retry.
 
-    def checks_floors(self, node_id: int, names: Iterable[str]) -> bool:
-        """Return True while a member has yet to decide on the floor of one of some stores."""
+        With ``at_once``, it drops them instead of waiting for the member's versions.
+        """
+
+    def check_floors(self, node_id: int) -> bool:
+        """Offer a member the floors of its unsharded stores, and return True while it has yet to decide on one."""
 
 
 class SyncJob:
@@ -169,7 +182,7 @@ class SyncJob:
 
     def _checks_floors(self) -> bool:
         replacer = self._anti_entropy.replacer
-        return replacer is not None and replacer.checks_floors(self.node_id, self.stores)
+        return replacer is not None and replacer.check_floors(self.node_id)
 
     def _replaced(self, name: str, slots: Iterable[int]) -> list[int]:
         replacer = self._anti_entropy.replacer
@@ -317,9 +330,8 @@ class SyncJob:
         if replaced := self._replaced(name, slots):
             anti_entropy.keyspace.stores[name].forget_slot_floors(replaced)
         records = known_records(anti_entropy.keyspace.stores.get(name), slots)
-        summary_fits = link is None or len(records) * KNOWN_RECORD_BYTES + _FIXED_BYTES <= link.longest[SlotPull.TYPE]
-        pull = SlotPull(name, tuple(map(PulledSlot, slots)), records if summary_fits else ())
-        self._request(pull, partial(self._on_pull_response, name, slots, summary_fits))
+        pull = slot_pull(name, slots, records, link)
+        self._request(pull, partial(self._on_pull_response, name, slots, len(pull.records) == len(records)))
         return len(records)
 
     def _on_pull_response(
@@ -344,26 +356,23 @@ class SyncJob:
             self._slots_done(name, slots, in_sync=is_pulled)
 
     def _resolve(self, name: str, slots: tuple[int, ...], wanted: set[int] | None, is_pulled: bool) -> int:
-        """Deal with the records that the member lacks. They are also dropped after a failed pull, which may need their memory."""
+        """Deal with the records that the member lacks. After a failed pull, they are dropped if it needs their memory."""
         if self.over:
             return 0
         replacer, replaced = self._anti_entropy.replacer, self._replaced(name, slots)
-        if replacer is None or not replaced:
+        if replacer is None or not replaced or not (is_pulled or (replacer.lacks_memory and wanted is not None)):
             if is_pulled:
                 return self._send_wanted(name, slots, wanted)
             self._slots_done(name, slots, in_sync=False)
             return 0
 
         def done(is_replaced: bool) -> None:
-            if is_pulled and is_replaced:
-                self._offered.update((name, slot) for slot in replaced)
-                self._pulls.add(name, replaced)
             if is_pulled and is_replaced and len(replaced) < len(slots):
                 self._send_wanted(name, tuple(slot for slot in slots if slot not in replaced), wanted)
             else:
                 self._slots_done(name, slots, in_sync=is_pulled and is_replaced)
 
-        return replacer.replace(self.node_id, name, [slot for slot in replaced if (name, slot) not in self._offered], wanted, done)
+        return replacer.replace(self.node_id, name, replaced, wanted, done, at_once=not is_pulled)
 
     def _send_wanted(self, name: str, slots: tuple[int, ...], wanted: set[int] | None) -> int:
         """Send the member the records with the ``wanted`` key hashes; None selects all keys.

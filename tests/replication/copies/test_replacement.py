@@ -266,3 +266,57 @@ def test_a_confirmed_write_that_only_a_branch_has_survives_the_failover():
     assert bank.ask(bank.third, "SET", "{bank}other", 1) == b"OK"
     settle(bank)
     assert [bank.balances(number) for number in bank.running()] == [[70, 130, 100]] * 2
+
+
+def test_a_node_without_a_copy_does_not_pass_a_discarded_flush_on():
+    bank = Bank("off", size=5)
+    minority = {bank.first, min(set(bank.running()) - set(bank.replicas))}
+    client = bank.client(bank.first)
+    bank.partition(minority, set(bank.running()) - minority)
+    client.send_all(("MULTI",), ("FLUSHDB",), ("SET", "a", 300), ("EXEC",))
+    bank.run(8.0)
+    assert all(bank.node(number).keyspace.stores["default"].floor for number in minority)
+    bank.heal()
+    await_balances(bank, [100, 100, 100])
+    bank.set_sharding("on")
+    await_in_sync(bank, *bank.running())
+    bank.run(5.0)
+    assert bank.ask(1, "MGET", *bank.accounts) == [b"100"] * 3
+
+
+@pytest.mark.parametrize("listed", [65_536, 1], ids=["listed", "too many to list"])
+@pytest.mark.parametrize("size", [10, 100_000])
+def test_a_copy_keeps_each_record_until_that_of_the_primary_has_arrived(monkeypatch, listed, size):
+    monkeypatch.setattr("hypercache.replication.sync.diff.ANTI_ENTROPY_WANTED_MAX_COUNT", listed)
+    cluster, tagged = sharded(), ["{t}a", "{t}b", "{t}untouched"]
+    for key in tagged:
+        cluster.ask(1, "SET", key, "v" * size)
+    fail_over(cluster, 3)
+    cluster.ask(3, "MSET", "{t}a", "stale", "{t}b", "stale", "{t}new", "stale")
+    cluster.heal()
+    cluster.wait(lambda: None in values(cluster, tagged) or cluster.state.members[3].may_be_primary, step=0.0005)
+    assert (values(cluster, tagged), values(cluster, ["{t}new"])) == ({b"v" * size}, {None})
+
+
+def test_an_offered_deadline_loses_to_a_later_write_that_is_offered_after_it():
+    cluster = sharded()
+    for number in (2, 3):
+        cut_off(cluster, number)
+    cluster.run(3.0)
+    for_each_key(cluster.client(2), "EXPIRE", 1000)
+    for_each_key(cluster.client(3), "SET", "later")
+    cluster.world.wires.heal_pairs([(1, 2), (2, 1)])
+    cluster.run(5.0)
+    settle(cluster)
+    assert values(cluster) == {b"later"}
+
+
+def test_a_broadcast_client_is_told_of_a_discarded_write():
+    cluster = sharded()
+    fail_over(cluster, 3)
+    cluster.ask(3, "SET", "{t}", "stale")
+    client = cluster.client(3)
+    client.ask("HELLO", 3)
+    assert client.ask("CLIENT", "TRACKING", "ON", "BCAST") == b"OK"
+    settle(cluster)
+    assert client.replies == [[b"invalidate", [b"{t}"]]]

@@ -217,7 +217,11 @@ def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> 
     bank.start(bank.first)
     bank.successor()
     bank.settle([100, 100, 100])
-    assert not bank.node(bank.first).keyspace.stores["default"].is_later(key, stale.stamp)
+    # Below level 7 the log keeps the stale write, so the record needs a later stamp.
+    assert bank.node(bank.first).keyspace.stores["default"].is_later(key, stale.stamp) == (bank.state.feature_level >= 7)
+    bank.kill(bank.first, durable=True)
+    bank.start(bank.first)
+    assert bank.balances(bank.first) == [100, 100, 100]
 
 
 @pytest.mark.medium
