@@ -26,8 +26,8 @@ _DUPLICATE_DELAY_SECONDS: Final = 0.5
 class SimulatedNode(SimulatedProcess):
     """One run of a node, from start to crash."""
 
-    def __init__(self, world: World, host: Host, clock: NodeClock) -> None:
-        env = SimulatedEnvironment(world, host, clock)
+    def __init__(self, world: World, host: Host, clock: NodeClock, env: SimulatedEnvironment | None = None) -> None:
+        env = env or SimulatedEnvironment(world, host, clock)
         parts = assemble_node(env)
         super().__init__(world, host, clock, env, parts.cluster.port, parts.server.clients, parts.services)
         self.parts: NodeParts = parts

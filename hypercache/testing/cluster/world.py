@@ -40,6 +40,8 @@ class World:
     ``node_ids`` replaces the ids 1, 2, ... of the first nodes, and the nodes take turns in ``zones``.
     """
 
+    _host_class: type[Host] = Host
+
     def __init__(
         self,
         seed: int,
@@ -78,6 +80,10 @@ class World:
         self.storage_nodes: dict[int, Machine[Any]] = {}  # see `_storage.add_storage_node`
         self._table: SlotTable | None = None
         self._table_of: object = None
+        self._found(weights)
+
+    def _found(self, weights: Sequence[int]) -> None:
+        """Write the first entries of the log, in which all nodes are members."""
         self.founders = {
             host.number: _founder(host, vnodes, self.settings) for host, vnodes in zip(self.hosts.values(), weights, strict=False)
         }
@@ -105,7 +111,7 @@ class World:
 
     def _add_host(self, ahead: float, *, member: bool) -> Host:
         index = len(self.hosts)
-        host = Host(self, self._id_offset + index + 1, ahead, member=member)
+        host = self._host_class(self, self._id_offset + index + 1, ahead, member=member)
         if index < len(self._node_ids):
             # Its name and address still follow from its position.
             host.number = host.identity.node_id = self._node_ids[index]

@@ -1,0 +1,1 @@
+"""Whole simulated nodes: the real Raft, store log and snapshots, on simulated disks."""
