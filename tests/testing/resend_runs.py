@@ -14,9 +14,11 @@ from hypercache.replication.stream._begun_requests import BegunRequests
 from hypercache.replication.sync._lost_writes import LostWrites
 from hypercache.replication.sync.failover import Failover
 from hypercache.slots import slot_of
+from hypercache.testing._runner import Preset, play_phases
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
+from hypercache.testing.raft.simulation import Outcome
 from hypercache.values.registry import encoded
 from hypercache.wire.messages import FailoverResponse
 from tests.testing.planting import Mutants
@@ -73,7 +75,7 @@ class Writer:
         self._run.unknown += isinstance(reply, hiredis.ReplyError) and str(reply).startswith("UNKNOWN")
 
 
-class ResendRun:
+class ResendRun(Preset[Outcome]):
     """One seed. It draws the size of the cluster, the sharding of the store and the behavior in a partition.
 
     Attributes:
@@ -102,10 +104,10 @@ class ResendRun:
             return verdict
 
         with patch.object(LostWrites, "may_run_again", counted):
-            self._run()
+            play_phases(self, self._seconds)
         return self
 
-    def _run(self) -> None:
+    def set_up(self) -> list[ClusterNemesis]:
         world = self.world
         world.start()
         world.add_proxy()
@@ -115,15 +117,21 @@ class ResendRun:
         world.clock.advance(1.0)
         for machine in [*world.hosts.values()] * 2 + [*world.proxies.values()] * 8:
             Writer(self, machine).tick()
-        nemesis = ClusterNemesis(world, _FAULTS)
-        nemesis.start()
+        return [ClusterNemesis(world, _FAULTS)]
+
+    def advance(self, seconds: float) -> None:
         self._silence_a_node()
-        self._watch(self._seconds)
+        self._watch(seconds)
         self._has_faults = False
-        nemesis.stop()
+
+    def check(self) -> None:
         self._watch(2.0)
         self.is_writing = False
         self._watch(3.0)
+
+    def outcome(self) -> Outcome:
+        world = self.world
+        return Outcome(world.seed, self.resent, world.log.last, world.log.term, world.wires.carried, 0)
 
     def _silence_a_node(self) -> None:
         """Whenever the cluster is healthy, let a primary's replies and changes reach only some members, and then none."""

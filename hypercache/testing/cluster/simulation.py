@@ -8,11 +8,13 @@ A quorum store has stronger invariants (`hypercache.testing.cluster.quorum_load`
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.control.features import FEATURES
 from hypercache.cluster_state.feature_level import cluster_level
 from hypercache.releases import FEATURE_LEVEL
+from hypercache.testing._runner import Preset, run_preset
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import ClusterNemesis
@@ -25,7 +27,7 @@ from hypercache.testing.cluster.serving.waits import WaitLoad
 from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
-from hypercache.testing.raft.simulation import Outcome, Trace, reported
+from hypercache.testing.raft.simulation import Outcome, Trace
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -50,22 +52,13 @@ def simulate_cluster(
     ``seconds`` of virtual time pass before all faults are repaired. By default the seed determines the scenario. ``traced`` records
     every event from the beginning. Raises SimulationError if an invariant is violated.
     """
-    run = _Run(seed, scenario or cluster_scenario_of(seed))
-    trace: Trace | None = None
-    if traced:
-        trace = run.world.tracer = Trace(run.world.clock.seconds)
-    option = "--dataplane " if isinstance(run.load, QuorumLoad) else "--cluster "
-    with reported(seed, seconds, trace, lambda: simulate_cluster(seed, seconds, scenario, traced=True), option):
-        run.play(seconds)
-    world = run.world
-    digest = trace.digest if trace else 0
-    return Outcome(seed, run.load.answered, world.log.last, world.log.state.ring_version, world.wires.carried, digest)
+    return run_preset(partial(_Run, seed, scenario or cluster_scenario_of(seed), seconds), seed, seconds, traced=traced)
 
 
-class _Run:
+class _Run(Preset[Outcome]):
     """One simulation run."""
 
-    def __init__(self, seed: int, scenario: ClusterScenario) -> None:
+    def __init__(self, seed: int, scenario: ClusterScenario, seconds: float, traced: bool) -> None:
         weights = scenario.weights
         world = self.world = World(seed, weights, [0.0] * len(weights), scenario.settings)
         for host in world.hosts.values():
@@ -95,9 +88,12 @@ class _Run:
         self._nemesis = ClusterNemesis(world, scenario.faults)
         self._observed = ObservedData(world, keys)
         self._violation = ""
+        self._seconds = seconds
+        self.option = "--dataplane " if scenario.quorum_replicas else "--cluster "
+        if traced:
+            self.trace = world.tracer = Trace(world.clock.seconds)
 
-    def play(self, seconds: float) -> None:
-        """Run the workload with faults, repair them, and check the result. Raises InvariantError on a violation."""
+    def set_up(self) -> list[ClusterNemesis]:
         world = self.world
         world.start()
         for _ in range(self._scenario.proxies):
@@ -106,24 +102,39 @@ class _Run:
         world.clock.advance(_POLL_INTERVAL_SECONDS)
         load = self.load
         if isinstance(load, LongWork):
-            load.play(seconds, self._scenario.episodes)
-            return
+            load.play(self._seconds, self._scenario.episodes)
+            return []
         if isinstance(load, Incidents):
             load.play(self._scenario.incidents)
-            return
+            return []
         load.start()
         if isinstance(load, QuorumLoad):
-            self._play_quorum(load, seconds)
-            return
+            return self._set_up_quorum(load)
         if isinstance(load, TransferLoad):
             # While the store is sharded, a fault may legitimately interrupt a transfer.
             self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _REPLY_SECONDS, "the store is not unsharded")
         if self._scenario.one_primary:
             self._watch_primaries()
-        self._nemesis.start()
-        self._advance(seconds)
+        return [self._nemesis]
+
+    def _set_up_quorum(self, load: QuorumLoad) -> list[ClusterNemesis]:
+        self._director = Director(self.world, load)
+        if self._scenario.script is None:
+            self._director.must_recover = False
+            return [self._nemesis]
+        self._director.run(self._scenario.script)
+        # This repairs the script's faults too.
         self._nemesis.stop()
+        return []
+
+    def check(self) -> None:
+        world, load = self.world, self.load
+        if isinstance(load, LongWork | Incidents):
+            return
         load.stop()
+        if isinstance(load, QuorumLoad):
+            self._check_quorum(load, self._director)
+            return
         # Rebalancing may continue, so the convergence time counts from its end.
         self._wait(world.unsettled_reason, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
@@ -132,16 +143,11 @@ class _Run:
             self._check_observed_versions()
         self._check_final_reads(load)
 
-    def _play_quorum(self, load: QuorumLoad, seconds: float) -> None:
-        director = Director(self.world, load)
-        if self._scenario.script is None:
-            director.must_recover = False
-            self._nemesis.start()
-            self._advance(seconds)
-        else:
-            director.run(self._scenario.script)
-        self._nemesis.stop()
-        load.stop()
+    def outcome(self) -> Outcome:
+        world, digest = self.world, self.trace.digest if self.trace else 0
+        return Outcome(world.seed, self.load.answered, world.log.last, world.log.state.ring_version, world.wires.carried, digest)
+
+    def _check_quorum(self, load: QuorumLoad, director: Director) -> None:
         if violation := load.violation():
             raise InvariantError(violation)
 
@@ -150,7 +156,7 @@ class _Run:
             return reason if reason and (director.must_recover or load.is_recoverable()) else ""
 
         # Restarted nodes must open the store before the check can detect that they have lost it.
-        self._advance(_POLL_INTERVAL_SECONDS)
+        self.advance(_POLL_INTERVAL_SECONDS)
         self._wait(unrecovered, QUIET_SECONDS, "the quorum store has not recovered")
         is_served = not load.divergence()
         replies: list[bool] = []
@@ -176,7 +182,7 @@ class _Run:
     def _record_violation(self, reason: str) -> None:
         self._violation = self._violation or reason
 
-    def _advance(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         """Advance time, observing the nodes' data meanwhile."""
         end = self.world.clock.seconds() + seconds
         while self.world.clock.seconds() < end:
@@ -191,7 +197,7 @@ class _Run:
         while reason := condition():
             if self.world.clock.seconds() >= end:
                 raise InvariantError(f"{seconds:g} s after all faults were repaired, {what}: {reason}")
-            self._advance(_POLL_INTERVAL_SECONDS)
+            self.advance(_POLL_INTERVAL_SECONDS)
 
     def _has_right_level(self) -> str:
         """Describe a node whose feature level or feature gates differ from what all members support, or return an empty string."""
@@ -253,4 +259,4 @@ class _Run:
         while not answered:
             if self.world.clock.seconds() >= end:
                 raise InvariantError("the final read of all keys did not complete after all faults were repaired")
-            self._advance(0.1)
+            self.advance(0.1)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import random
-import zlib
-from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TypeAlias
@@ -13,14 +11,18 @@ import msgspec
 
 from hypercache.raft import Options
 from hypercache.raft_driver.driver import ConsensusLimits
+from hypercache.testing._runner import Preset, play_phases, run_preset
 from hypercache.testing.raft.cells import CellOperation
 from hypercache.testing.raft.group import SimulatedGroup
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.raft.load import CellLoad
 from hypercache.testing.raft.nemesis import FAULT_KINDS, Faults, Nemesis
 from hypercache.testing.raft.node import NodeSettings, SimulatedNode
+from hypercache.testing.sim._reports import TRACE_EVENTS as TRACE_EVENTS
+from hypercache.testing.sim._reports import Outcome as Outcome
+from hypercache.testing.sim._reports import SimulationError as SimulationError
+from hypercache.testing.sim._reports import Trace as Trace
 
-TRACE_EVENTS: Final = 200
 _RECOVERY_SECONDS: Final = 10.0
 _TICK_SECONDS: Final = 0.5
 _ELECTION_TICKS: Final = 4
@@ -46,46 +48,12 @@ ScenarioMaker: TypeAlias = "Callable[[int], Scenario]"
 """Draws a scenario from a seed."""
 
 
-class Outcome(msgspec.Struct, frozen=True):
-    """The statistics of a run."""
-
-    seed: int
-    answered: int  # operations that were answered
-    committed: int  # entries
-    terms: int
-    sent: int  # messages
-    digest: int  # of all events; 0 where they were not traced
-
-
-class SimulationError(AssertionError):
-    """A run violated an invariant."""
-
-    def __init__(self, seed: int, seconds: float, violation: str, events: list[str], option: str = "") -> None:
-        lines = [f"seed {seed}: {violation}", "the last events:", *(f"  {event}" for event in events)]
-        lines.append(f"again: python -m hypercache.testing {option}--seed {seed} --seconds {seconds:g}")
-        super().__init__("\n".join(lines))
-        self.seed = seed
-        self.violation = violation
-
-
-class Trace:
-    """Event trace of a run: the most recent events, and a digest of all."""
-
-    def __init__(self, clock: Callable[[], float], keep: int = TRACE_EVENTS) -> None:
-        self.events: deque[str] = deque(maxlen=keep)
-        self.digest = 0
-        self._clock = clock
-
-    def __call__(self, text: str) -> None:
-        """Record an event."""
-        line = f"{self._clock():.6f} {text}"
-        self.digest = zlib.crc32(line.encode(), self.digest)
-        self.events.append(line)
-
-
 @contextmanager
 def reported(seed: int, seconds: float, trace: Trace | None, again: Callable[[], object], option: str = "") -> Iterator[None]:
-    """Turn an InvariantError into a SimulationError with the last events. ``again`` repeats the run with tracing."""
+    """Turn an InvariantError into a SimulationError with the last events. ``again`` repeats the run with tracing.
+
+    This is for simulations outside this package. Those within it use `hypercache.testing._runner`.
+    """
     try:
         yield
     except InvariantError as broken:
@@ -204,16 +172,12 @@ def simulate(seed: int, seconds: float = 60.0, scenario: Scenario | None = None,
     It lasts ``seconds`` of virtual time. By default the seed determines the scenario. ``traced`` records every event from the
     beginning. Raises SimulationError if an invariant is violated.
     """
-    scenario = scenario or scenario_of(seed)
-    group = SimulatedGroup(seed, scenario.voters, scenario.settings)
-    trace = None
-    if traced:
-        trace = group.trace = group.network.trace = Trace(group.clock.seconds)
-    with reported(seed, seconds, trace, lambda: simulate(seed, seconds, scenario, traced=True)):
-        load = play(group, scenario, seconds)
-    terms = max(node.raft.term for node in group.nodes.values())
-    committed = len(group.invariants.committed) - 1
-    return Outcome(seed, load.answered, committed, terms, group.network.sent, trace.digest if trace else 0)
+    chosen = scenario or scenario_of(seed)
+
+    def make(is_traced: bool) -> _Run:
+        return _Run(SimulatedGroup(seed, chosen.voters, chosen.settings), chosen, seed=seed, traced=is_traced)
+
+    return run_preset(make, seed, seconds, traced=traced)
 
 
 def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLoad | None = None) -> CellLoad:
@@ -222,17 +186,41 @@ def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLo
     It lasts ``seconds`` of virtual time, ending with a fault-free period in which the group must recover. Raises InvariantError on
     a violation.
     """
-    load = load or CellLoad(group, scenario.clients, think_seconds=scenario.think_seconds)
-    nemesis = Nemesis(group, scenario.faults, scenario.spare)
-    group.network.jitter = scenario.jitter
-    group.start()
-    load.start()
-    nemesis.start()
-    group.run(seconds - _RECOVERY_SECONDS)
-    nemesis.stop()
-    load.stop()
-    _settle(group, load)
-    return load
+    run = _Run(group, scenario, load)
+    play_phases(run, seconds)
+    return run.load
+
+
+class _Run(Preset[Outcome]):
+    """One simulation run."""
+
+    def __init__(
+        self, group: SimulatedGroup, scenario: Scenario, load: CellLoad | None = None, *, seed: int = 0, traced: bool = False
+    ) -> None:
+        if traced:
+            self.trace = group.trace = group.network.trace = Trace(group.clock.seconds)
+        self.load = load or CellLoad(group, scenario.clients, think_seconds=scenario.think_seconds)
+        self._nemesis = Nemesis(group, scenario.faults, scenario.spare)
+        self._group = group
+        self._seed = seed
+        group.network.jitter = scenario.jitter
+
+    def set_up(self) -> list[Nemesis]:
+        self._group.start()
+        self.load.start()
+        return [self._nemesis]
+
+    def advance(self, seconds: float) -> None:
+        self._group.run(seconds - _RECOVERY_SECONDS)
+
+    def check(self) -> None:
+        self.load.stop()
+        _settle(self._group, self.load)
+
+    def outcome(self) -> Outcome:
+        group, digest = self._group, self.trace.digest if self.trace else 0
+        terms = max(node.raft.term for node in group.nodes.values())
+        return Outcome(self._seed, self.load.answered, len(group.invariants.committed) - 1, terms, group.network.sent, digest)
 
 
 def _settle(group: SimulatedGroup, load: CellLoad) -> None:

@@ -6,34 +6,32 @@ Clients send transactions while nodes fail. After the faults, the cluster must s
 
 from __future__ import annotations
 
-import gc
-import sys
-import traceback
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster_state.state import Role
 from hypercache.store import DEFAULT_STORE
-from hypercache.testing.cluster._copies.events import Events
+from hypercache.testing._runner import Preset, collecting_afterwards, run_preset
 from hypercache.testing.cluster._copies.load import MAXMEMORY_BYTES, CopiesLoad
 from hypercache.testing.cluster._copies.nemesis import CopiesNemesis
 from hypercache.testing.cluster._copies.outages import Outages
 from hypercache.testing.cluster._copies.scenarios import LEVEL_WITHOUT_EPOCHS, CopiesScenario, Mode, copies_scenario_of
 from hypercache.testing.cluster._copies.transactions import TTL_MAX_MS, Key, ids_in
 from hypercache.testing.cluster._copies.verdict import Tally, Verdict
+from hypercache.testing.cluster._events import Events
 from hypercache.testing.cluster._storage import add_storage_node
 from hypercache.testing.cluster.serving.client import PersistentClient
 from hypercache.testing.cluster.standby.contents import copy_of
 from hypercache.testing.cluster.standby.pair import NAME, REMOTE, Pair, is_error, row_of
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
-from hypercache.testing.raft.simulation import Outcome, SimulationError
+from hypercache.testing.raft.simulation import Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from hypercache.testing.cluster._copies.transactions import Command, Transaction
-    from hypercache.testing.cluster.node import SimulatedNode
 
 COPIES_SECONDS: Final = 14.0
 
@@ -59,59 +57,16 @@ def simulate_copies(
 
     By default the seed determines the scenario. ``traced`` prints all events.
     """
-    with _collecting_afterwards():
-        try:
-            return _simulate(_Run(seed, scenario or copies_scenario_of(seed)), seconds, traced=traced)
-        except SimulationError as error:
-            # Its traceback would keep the nodes from being collected.
-            error.__cause__ = error.__context__ = None
-            failure = error.with_traceback(None)
-    raise failure
+    make = partial(_Run, seed, scenario or copies_scenario_of(seed))
+    return collecting_afterwards(lambda: run_preset(make, seed, seconds, traced=traced))
 
 
-@contextmanager
-def _collecting_afterwards() -> Iterator[None]:
-    """Collect no garbage during a run.
-
-    A node that is killed while it stops leaves a coroutine. Collecting that runs the rest of the shutdown, at a time that the seed
-    does not determine, and fails because the node's timers are gone.
-    """
-    was_enabled, hook = gc.isenabled(), sys.unraisablehook
-    gc.disable()
-    try:
-        yield
-    finally:
-        sys.unraisablehook = lambda _: None
-        gc.collect()
-        sys.unraisablehook = hook
-        if was_enabled:
-            gc.enable()
-
-
-def _simulate(run: _Run, seconds: float, *, traced: bool) -> CopiesOutcome:
-    try:
-        with run.events.watching_logs(run.operator.violated):
-            verdict = run.play(seconds)
-    except InvariantError as error:
-        raise run.failure(seconds, str(error), run.events.report()) from error
-    except Exception as error:
-        raise run.failure(seconds, f"{error!r}\n{traceback.format_exc()}", run.events.report()) from error
-    finally:
-        run.release()
-        if traced:
-            sys.stdout.writelines(f"{run.events.named(line)}\n" for line in run.events.events)
-    if verdict.violations:
-        transaction, violation = verdict.violations[0]
-        text = f"{violation}: {transaction}\n{run.whereabouts(transaction)}\n{len(verdict.violations)} violations; {verdict.tally}"
-        raise run.failure(seconds, text, run.events.report(transaction.group, transaction.sent_at))
-    world, log = run.world, run.world.log
-    return CopiesOutcome(world.seed, run.load.answered, log.last, log.term, world.wires.carried, run.events.digest, verdict.tally)
-
-
-class _Run:
+class _Run(Preset[CopiesOutcome]):
     """One simulation run."""
 
-    def __init__(self, seed: int, scenario: CopiesScenario) -> None:
+    option = "--copies "
+
+    def __init__(self, seed: int, scenario: CopiesScenario, traced: bool) -> None:
         self._scenario = scenario
         size, zones = scenario.nodes, [f"zone{number}" for number in range(scenario.zones)]
         world = self.world = World(
@@ -124,32 +79,31 @@ class _Run:
         self._source = World(seed, [_VNODES_COUNT] * size, [0.0] * size, _settings(scenario), neighbour=world) if size else world
         self._worlds = world.link.worlds
         self.operator = Pair(self._source, world)
-        self.events = Events(self._worlds)
+        self.trace = self.events = Events(self._worlds, prints=traced)
         self._outages = Outages(world, scenario)
         self._nemesis = CopiesNemesis(world, scenario, self._outages)
         self.load = CopiesLoad(world, self._source, scenario, self._outages)
         self._is_copy_partial = False
         self._found: dict[Key, set[int]] = {}
-        self._nodes: list[SimulatedNode | None] = []  # all that have started
-        for each in self._worlds:
-            each.started.subscribe(lambda host: self._nodes.append(host.node))
+        self._tally = Tally()
+        self._culprit: Transaction | None = None  # that of the first violation
 
-    def release(self) -> None:
-        """Replace the greenlets that have run scripts. The garbage collector frees neither them nor their cluster."""
-        for node in filter(None, self._nodes):
-            node.server.scheduler.clock = node.env.script_clock
+    def watching(self) -> AbstractContextManager[None]:
+        return self.events.watching(self.operator.violated)
 
-    def play(self, seconds: float) -> Verdict:
-        """Run the workload with faults, repair them, and judge the result. Raises InvariantError if the cluster does not settle."""
-        world, operator, scenario = self.world, self.operator, self._scenario
-        self._set_up()
+    def set_up(self) -> list[CopiesNemesis]:
+        self._form_clusters()
         self._outages.start()
         self.load.start()
-        self._nemesis.start()
-        if scenario.source_nodes:
+        return [self._nemesis]
+
+    def advance(self, seconds: float) -> None:
+        if self._scenario.source_nodes:
             self._schedule_promotion(seconds)
-        operator.run(seconds)
-        self._nemesis.stop()
+        self.operator.run(seconds)
+
+    def check(self) -> None:
+        world, operator, scenario = self.world, self.operator, self._scenario
         operator.run(world.random.random() * _AFTERMATH_SECONDS)
         operator.wait(lambda: "" if self.load.target is world else "the standby cannot be promoted")
         self.load.stop()
@@ -162,11 +116,21 @@ class _Run:
         self._read_all()
         verdict = Verdict(self._found, self._outages, skew=scenario.skew, is_copy_partial=self._is_copy_partial)
         verdict.judge(self.load.transactions)
-        return verdict
+        self._tally = verdict.tally
+        if verdict.violations:
+            self._culprit, violation = verdict.violations[0]
+            summary = f"{len(verdict.violations)} violations; {verdict.tally}"
+            raise InvariantError(f"{violation}: {self._culprit}\n{self.whereabouts(self._culprit)}\n{summary}")
+
+    def outcome(self) -> CopiesOutcome:
+        world, log = self.world, self.world.log
+        return CopiesOutcome(
+            world.seed, self.load.answered, log.last, log.term, world.wires.carried, self.events.digest, self._tally
+        )
 
     # Before the faults
 
-    def _set_up(self) -> None:
+    def _form_clusters(self) -> None:
         operator, scenario, source = self.operator, self._scenario, self._source
         for each in self._worlds:
             each.start()
@@ -287,10 +251,10 @@ class _Run:
             lines.append(f"  {key} on {list(self.load.holders(key))} has {ids}")
         return "\n".join(lines)
 
-    def failure(self, seconds: float, violation: str, events: list[str]) -> SimulationError:
-        """Return the error that reports a violation."""
+    def explain(self, violation: str) -> tuple[str, list[str]]:
+        events = self.events.report(self._culprit.group, self._culprit.sent_at) if self._culprit else self.events.report()
         text = self.events.named("\n".join((violation, *(f"outage from {each}" for each in self._outages.all))))
-        return SimulationError(self.world.seed, seconds, f"{text}\nscenario: {self._scenario}", events, "--copies ")
+        return f"{text}\nscenario: {self._scenario}", events
 
 
 def _settings(scenario: CopiesScenario) -> list[str]:

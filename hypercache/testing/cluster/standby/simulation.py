@@ -6,20 +6,21 @@ has lost data, and all replicas of both clusters must have the same records and 
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from functools import cache
+from contextlib import ExitStack, contextmanager
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import formatEvent, globalLogPublisher
 
 from hypercache.config import PluginSettings
 from hypercache.plugin_loader import Plugins, load_plugins
+from hypercache.testing._runner import FaultSource, Preset, run_preset
 from hypercache.testing.cluster.faults import ClusterNemesis
 from hypercache.testing.cluster.standby.link_faults import LinkNemesis
 from hypercache.testing.cluster.standby.scenarios import StandbyScenario, standby_scenario_of
 from hypercache.testing.cluster.standby.stage import Stage
 from hypercache.testing.cluster.world import World
-from hypercache.testing.raft.simulation import Outcome, Trace, reported
+from hypercache.testing.raft.simulation import Outcome, Trace
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -35,21 +36,61 @@ def simulate_standby(
     seed: int, seconds: float = STANDBY_SECONDS, scenario: StandbyScenario | None = None, *, traced: bool = False
 ) -> Outcome:
     """Run one simulation, as `hypercache.testing.cluster.simulation.simulate_cluster` does."""
-    chosen = scenario or standby_scenario_of(seed)
-    source = _world(seed, chosen, chosen.sizes[0], 0.0, None)
-    standby = _world(seed, chosen, chosen.sizes[1], chosen.ahead, source)
-    trace: Trace | None = None
-    if traced:
-        trace = source.tracer = standby.tracer = Trace(source.clock.seconds)
-    with reported(seed, seconds, trace, lambda: simulate_standby(seed, seconds, scenario, traced=True), "--standby "):
+    return run_preset(partial(_Run, seed, scenario or standby_scenario_of(seed)), seed, seconds, traced=traced)
+
+
+class _Run(Preset[Outcome]):
+    """One simulation run."""
+
+    option = "--standby "
+
+    def __init__(self, seed: int, scenario: StandbyScenario, traced: bool) -> None:
+        self._scenario = scenario
+        source = _world(seed, scenario, scenario.sizes[0], 0.0, None)
+        standby = _world(seed, scenario, scenario.sizes[1], scenario.ahead, source)
+        self._worlds = source, standby
+        if traced:
+            self.trace = source.tracer = standby.tracer = Trace(source.clock.seconds)
+        self._exits = ExitStack()
+
+    def watching(self) -> ExitStack:
+        return self._exits
+
+    def set_up(self) -> list[FaultSource]:
+        scenario, (source, standby) = self._scenario, self._worlds
         source.start()
         standby.start()
         source.clock.advance(_START_SECONDS)
-        stage = Stage(source, standby, chosen)
-        with _watching_logs(stage):
-            _play(stage, chosen, seconds)
-    entries, terms = source.log.last + standby.log.last, source.log.term + standby.log.term
-    return Outcome(seed, stage.answered, entries, terms, stage.link.carried, trace.digest if trace else 0)
+        stage = self._stage = Stage(source, standby, scenario)
+        self._exits.enter_context(_watching_logs(stage))
+        stage.add_remote()
+        if scenario.awaits_first_copy:
+            stage.await_streaming()
+        if not (any(scenario.faults) or scenario.link_faults):
+            return []
+        nemeses = (ClusterNemesis(world, faults) for world, faults in zip(stage.worlds, scenario.faults, strict=True) if faults)
+        return [LinkNemesis(stage, scenario.link_faults), *nemeses]
+
+    def advance(self, seconds: float) -> None:
+        self._stage.run(seconds)
+
+    def check(self) -> None:
+        stage, faults = self._stage, self._scenario.faults[0]
+        if faults is not None and not faults.singly:
+            stage.await_settled(*stage.worlds)
+            if stage.source.log.state.data_losses:
+                stage.await_state(stage.source, "held")
+                stage.resume(stage.source)
+        for incident in self._scenario.incidents:
+            stage.trace(f"incident: {incident.__name__}")
+            incident(stage)
+        stage.recover()
+        stage.verify()
+
+    def outcome(self) -> Outcome:
+        stage, (source, standby) = self._stage, self._worlds
+        entries, terms = source.log.last + standby.log.last, source.log.term + standby.log.term
+        return Outcome(source.seed, stage.answered, entries, terms, stage.link.carried, self.trace.digest if self.trace else 0)
 
 
 def _world(seed: int, scenario: StandbyScenario, size: int, ahead: float, neighbour: World | None) -> World:
@@ -62,35 +103,6 @@ def _world(seed: int, scenario: StandbyScenario, size: int, ahead: float, neighb
 @cache
 def _bundled_plugins() -> Plugins:
     return load_plugins(PluginSettings())
-
-
-def _play(stage: Stage, scenario: StandbyScenario, seconds: float) -> None:
-    stage.add_remote()
-    if scenario.awaits_first_copy:
-        stage.await_streaming()
-    if any(scenario.faults) or scenario.link_faults:
-        _inject_faults(stage, scenario, seconds)
-    for incident in scenario.incidents:
-        stage.trace(f"incident: {incident.__name__}")
-        incident(stage)
-    stage.recover()
-    stage.verify()
-
-
-def _inject_faults(stage: Stage, scenario: StandbyScenario, seconds: float) -> None:
-    nemeses: list[ClusterNemesis | LinkNemesis] = [LinkNemesis(stage, scenario.link_faults)]
-    nemeses += [ClusterNemesis(world, faults) for world, faults in zip(stage.worlds, scenario.faults, strict=True) if faults]
-    for each in nemeses:
-        each.start()
-    stage.run(seconds)
-    for each in nemeses:
-        each.stop()
-    faults = scenario.faults[0]
-    if faults is not None and not faults.singly:
-        stage.await_settled(*stage.worlds)
-        if stage.source.log.state.data_losses:
-            stage.await_state(stage.source, "held")
-            stage.resume(stage.source)
 
 
 @contextmanager

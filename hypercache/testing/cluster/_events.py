@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,6 +16,7 @@ from hypercache.testing.raft.simulation import Trace
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from hypercache.testing.cluster.node import SimulatedNode
     from hypercache.testing.cluster.world import World
 
 _KEPT_COUNT: Final = 50_000
@@ -25,11 +27,14 @@ _LINE_MAX_COUNT: Final = 220
 class Events(Trace):
     """The trace of some clusters. The lines of a group of keys begin with its name in brackets, and log lines with "log"."""
 
-    def __init__(self, worlds: Sequence[World]) -> None:
+    def __init__(self, worlds: Sequence[World], *, prints: bool = False) -> None:
         super().__init__(worlds[0].clock.seconds, _KEPT_COUNT)
         self._worlds = worlds
+        self._prints = prints  # whether all events are printed at the end
+        self._nodes: list[SimulatedNode | None] = []  # all that have started
         for each in worlds:
             each.tracer = self
+            each.started.subscribe(lambda host: self._nodes.append(host.node))
 
     def __call__(self, text: str) -> None:
         """Record an event, unless it is the reply to a single command."""
@@ -58,8 +63,8 @@ class Events(Trace):
         return text
 
     @contextmanager
-    def watching_logs(self, violated: Callable[[str], None]) -> Iterator[None]:
-        """Record the nodes' log lines, and treat a logged exception as a violation."""
+    def watching(self, violated: Callable[[str], None]) -> Iterator[None]:
+        """Record the nodes' log lines during a run, and treat a logged exception as a violation."""
 
         def observe(event: dict[str, Any]) -> None:
             if event.get("log_namespace", "").startswith("hypercache."):
@@ -73,6 +78,11 @@ class Events(Trace):
             yield
         finally:
             globalLogPublisher.removeObserver(observer)
+            for node in filter(None, self._nodes):
+                # This replaces the greenlets that have run scripts. The garbage collector frees neither them nor their cluster.
+                node.server.scheduler.clock = node.env.script_clock
+            if self._prints:
+                sys.stdout.writelines(f"{self.named(line)}\n" for line in self.events)
 
 
 def _running_node() -> int | str:
