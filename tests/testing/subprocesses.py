@@ -10,9 +10,9 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def run_module(*arguments: str, hash_seed: str = "0") -> str:
+def run_module(*arguments: str, hash_seed: str = "0", may_fail: bool = False) -> str:
     """Run a Python module and return its output."""
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
     done = subprocess.run([sys.executable, "-m", *arguments], env=environment, cwd=ROOT, capture_output=True, text=True)
-    assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
+    assert done.returncode == 0 or may_fail, f"{done.stdout}\n{done.stderr}"
     return done.stdout

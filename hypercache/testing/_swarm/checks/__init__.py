@@ -1,0 +1,1 @@
+"""The losses that the faults allow, and the checks after the faults."""

@@ -1,0 +1,142 @@
+"""The table "What a failure can lose" of docs/guide/high-availability.md, applied to a timeline of faults."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from hypercache.cluster_state.state import Level
+from hypercache.testing._swarm.checks.timeline import LAG_SECONDS, RECOVERY_SECONDS
+from hypercache.testing.checker.histories import Outcome
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from hypercache.testing._swarm.checks.timeline import Outage, Timeline
+    from hypercache.testing._swarm.history import Request
+    from hypercache.testing._swarm.scenario import StoreSpec, SwarmScenario
+
+_SYNC_SECONDS: Final = 1.5
+"""A write must be on disk after so long."""
+
+_NOTICE_SECONDS: Final = 2.5
+"""A node must have noticed that it is cut off after so long."""
+
+
+class Reason(StrEnum):
+    """Why a write may be lost."""
+
+    UNCONFIRMED = "not confirmed by WAIT"
+    COPIES_FAILED = "more nodes failed than WAIT counted"
+    BOTH_SIDES = "both sides wrote the key"
+    NONE_IN_SYNC = "no replica was in sync"
+    RECOVERED = "RECOVER ACCEPT-LOSS"
+    FLUSHED = "FLUSHALL"
+
+
+class Excuse(NamedTuple):
+    """Reads in a period may miss a write."""
+
+    reason: Reason
+    since: float = -inf
+    until: float = inf
+
+
+class Losses:
+    """Decides what the faults and the operator's commands excuse."""
+
+    def __init__(self, scenario: SwarmScenario, timeline: Timeline) -> None:
+        self.scenario = scenario
+        self.flushes: list[Request] = []  # each FLUSHALL
+        self.recovered_at: dict[StoreSpec, float] = {}  # when the operator has accepted the loss in a quorum store
+        self.held_until = inf if scenario.is_held else -inf  # when the operator has raised the feature level
+        self.timeline = timeline
+
+    # Writes
+
+    def excuses(self, store: StoreSpec, write: Request, *, is_independent: bool = False) -> Iterator[Excuse]:
+        """Yield the excuses for missing a write. ``is_independent`` says that it replaces the value of one plain key."""
+        if write.sent_at <= self.recovered_at.get(store, -inf):
+            yield Excuse(Reason.RECOVERED, self.recovered_at[store])
+        if not store.is_async:
+            return
+        for outage in self.timeline.outages:
+            is_recent = self.timeline.replicated_at(write.ended_at) >= outage.start - _SYNC_SECONDS
+            may_be_empty = outage.emptied and outage.behind_max >= store.replicas
+            if write.sent_at <= outage.end and (is_recent or may_be_empty) and self.has_none_in_sync(store, outage):
+                yield Excuse(Reason.NONE_IN_SYNC, outage.start)
+        for flush in self.flushes:
+            if flush.outcome is not Outcome.FAILED and write.sent_at <= flush.ended_at + self.scenario.skew + LAG_SECONDS:
+                yield Excuse(Reason.FLUSHED, flush.sent_at)
+        if write.confirmed:
+            moments = self.timeline.during(write.sent_at, self.timeline.replicated_at(write.ended_at))
+            if len({node for each in moments for node in each.failed}) > write.confirmed:
+                yield Excuse(Reason.COPIES_FAILED)
+        elif self.is_exposed(write):
+            outages = self._outages_around(write)
+            is_merged = is_independent and self._merges_plain_keys(store) and not store.is_resharded
+            returns = is_merged and outages and not any(each.has_restart for each in outages)
+            yield Excuse(Reason.UNCONFIRMED, until=outages[-1].end if returns else inf)
+
+    def conflicts(self, store: StoreSpec, write: Request, writes: Iterable[Request]) -> Iterator[Excuse]:
+        """Yield an excuse if the other side of a partition may have overwritten a change of a plain key with one of ``writes``."""
+        if not (self._merges_plain_keys(store) or store.has_resolver):
+            return
+        for outage in self._outages_around(write):
+            rivals = (each for each in writes if each.outcome is not Outcome.FAILED and self._overlaps(outage, each))
+            if (outage.has_partition or store.has_resolver) and any(each is not write and self.is_exposed(each) for each in rivals):
+                yield Excuse(Reason.BOTH_SIDES, outage.start)
+
+    def is_exposed(self, request: Request) -> bool:
+        """Return whether a request may have run on a node that was failing, or on the side of a minority."""
+        end = min(request.ended_at, request.sent_at + RECOVERY_SECONDS)
+        around = self.timeline.during(request.sent_at - LAG_SECONDS, self.timeline.replicated_at(end))
+        if len({each.exposed for each in around}) > 1:
+            return True
+        for moment in self.timeline.during(request.sent_at - RECOVERY_SECONDS, end):
+            conditions = moment.conditions
+            is_at_proxy = request.machine not in conditions.nodes
+            if request.machine in moment.exposed or (is_at_proxy and moment.exposed - conditions.dead):
+                return True
+        return False
+
+    def must_be_refused(self, store: StoreSpec, write: Request) -> bool:
+        """Return whether only the majority serves a store, and a write went to a node that had long been cut off."""
+        moments = self.timeline.during(write.sent_at - _NOTICE_SECONDS, write.ended_at)
+        return not self._merges_plain_keys(store) and all(each.conditions.is_isolated(write.machine) for each in moments)
+
+    # Reads
+
+    def may_be_stale(self, store: StoreSpec, read: Request) -> bool:
+        """Return whether a read may miss writes that are not lost."""
+        if not store.is_async:
+            return False
+        return self.is_exposed(read) or any(self.has_none_in_sync(store, each) for each in self._outages_around(read))
+
+    # Outages
+
+    def has_none_in_sync(self, store: StoreSpec, outage: Outage) -> bool:
+        """Return whether all replicas of a slot may have been out of sync at once."""
+        if outage.lacks_majority and (outage.start < self.held_until or self.scenario.has_small_outbox):
+            return True
+        return outage.behind_max >= store.replicas
+
+    def may_need_recovery(self, store: StoreSpec, absent: Iterable[int] = ()) -> bool:
+        """Return whether a majority of a quorum store's replicas may have lost writes together, or be ``absent`` now."""
+        if store.level is not Level.QUORUM:
+            return False
+        for outage in self.timeline.outages:
+            unusable = outage.crashed.union(absent if outage.end == inf else ())
+            if any(2 * len(each.behind & unusable) >= store.replicas for each in outage.moments):
+                return True
+        return False
+
+    def _merges_plain_keys(self, store: StoreSpec) -> bool:
+        return store.is_async and not store.is_exclusive and self.scenario.on_partition == "serve"
+
+    def _outages_around(self, request: Request) -> list[Outage]:
+        return [each for each in self.timeline.outages if self._overlaps(each, request)]
+
+    def _overlaps(self, outage: Outage, request: Request) -> bool:
+        return request.sent_at <= outage.end and outage.start <= self.timeline.replicated_at(request.ended_at)

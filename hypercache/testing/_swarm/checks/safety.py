@@ -1,0 +1,51 @@
+"""The checks of the data."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from hypercache.testing._swarm.checks.base import Check
+from hypercache.testing._swarm.history import Violation
+from hypercache.testing.cluster.standby.contents import difference
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+class EqualCopies(Check):
+    """All replicas of the ``async`` stores become equal, and so does the standby, unless the source may have lost data."""
+
+    def run(self) -> Iterator[Violation]:
+        """Compare the records."""
+        stage, world = self._stage, self._stage.world
+        if stage.scenario.has_tier:
+            # Each node keeps its own part of the tier in memory.
+            return
+        stores = [each.store for each in stage.load.groups if each.store.is_async]
+        may_be_held = any(stage.losses.has_none_in_sync(store, each) for store in stores for each in stage.timeline.outages)
+        if reason := self._wait(lambda: difference(world, world)):
+            yield Violation("the replicas differ", reason)
+        elif stage.scenario.has_standby and not may_be_held and (reason := self._wait(lambda: difference(*stage.operator.worlds))):
+            yield Violation("the standby differs", reason)
+
+
+class Histories(Check):
+    """Each read of the run agrees with the rule of its workload."""
+
+    def run(self) -> Iterator[Violation]:
+        """Yield the first violation of each group of keys."""
+        for group in self._stage.load.groups:
+            yield from islice(group.violations(), 1)
+
+
+class MinorityFlushes(Check):
+    """A node that is cut off does not flush a store that only the majority serves."""
+
+    def run(self) -> Iterator[Violation]:
+        """Judge each FLUSHALL."""
+        losses = self._stage.losses
+        for flush in losses.flushes:
+            for store in self._stage.load.stores:
+                if flush.is_acknowledged and store.is_async and not store.incarnation and losses.must_be_refused(store, flush):
+                    yield Violation("accepted by a minority (FLUSHALL)", f"{flush} includes {store.name}", "all", flush.sent_at)

@@ -1,0 +1,130 @@
+"""Which nodes the injected faults have affected, and when. It uses nothing that a node says about its own data."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass, field
+from itertools import combinations, permutations
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+LAG_SECONDS: Final = 1.0
+"""The longest replication lag, even on a slow link."""
+
+RECOVERY_SECONDS: Final = 4.0
+"""A node must be in sync after it has been connected to a majority for so long."""
+
+
+@dataclass(frozen=True)
+class Conditions:
+    """The faults at one time."""
+
+    nodes: frozenset[int]
+    voters: frozenset[int]
+    dead: frozenset[int] = frozenset()
+    stopped: frozenset[int] = frozenset()  # stopping or stopped gracefully
+    paused: frozenset[int] = frozenset()
+    sick: frozenset[int] = frozenset()  # with a disk fault
+    cut: frozenset[tuple[int, int]] = frozenset()  # the blocked links between nodes, by sender and receiver
+
+    def majorities(self, among: Collection[int]) -> list[frozenset[int]]:
+        """Return the largest groups of fully connected nodes that have a majority of the voters."""
+        for size in range(len(among), 0, -1):
+            groups = [frozenset(each) for each in combinations(sorted(among), size) if self.cut.isdisjoint(permutations(each, 2))]
+            if found := [each for each in groups if 2 * len(each & self.voters) > len(self.voters)]:
+                return found
+        return []
+
+    def is_isolated(self, node: int) -> bool:
+        """Return whether all links to and from a node are blocked."""
+        return all({(node, other), (other, node)} <= self.cut for other in self.nodes - {node})
+
+
+@dataclass(frozen=True)
+class Moment:
+    """The effect of the faults, from `time` until the next moment."""
+
+    time: float
+    conditions: Conditions
+    failed: frozenset[int]  # the nodes that a majority may mark down
+    separated: frozenset[int]  # the same, but all nodes if there is no majority
+    behind: frozenset[int]  # the nodes that have failed, or have not had `RECOVERY_SECONDS` since
+
+    @property
+    def exposed(self) -> frozenset[int]:
+        """The nodes whose writes may not reach the majority. A graceful stop loses nothing if there is no other fault."""
+        is_planned = self.separated == self.conditions.stopped != self.conditions.nodes and not self.conditions.cut
+        return frozenset() if is_planned and not (self.conditions.paused or self.conditions.sick) else self.separated
+
+
+@dataclass
+class Outage:
+    """The time from a fault until all nodes have had the time to recover."""
+
+    start: float
+    end: float = inf
+    moments: list[Moment] = field(default_factory=list)
+    crashed: set[int] = field(default_factory=set)  # the nodes that may have lost their last writes in a restart
+    emptied: set[int] = field(default_factory=set)  # those that may have lost older writes too
+    has_restart: bool = False
+    has_partition: bool = False  # a pause counts, because the node returns with its data
+    lacks_majority: bool = False  # at some time
+    behind_max: int = 0  # the most nodes that were behind at once
+
+
+class Timeline:
+    """Call `record` whenever the faults change, and several times per second."""
+
+    def __init__(self) -> None:
+        self.moments: list[Moment] = []
+        self.outages: list[Outage] = []
+        self.full_until = -inf  # before this time, a replica may refuse writes for lack of memory
+        self._recovered_at: dict[int, float] = {}
+        self._calm_at = -inf
+
+    @property
+    def current(self) -> Outage | None:
+        """The outage that has not ended."""
+        return self.outages[-1] if self.outages and self.outages[-1].end == inf else None
+
+    def record(self, time: float, conditions: Conditions) -> None:
+        """Note the current faults."""
+        nodes = conditions.nodes
+        down = conditions.dead | conditions.stopped | conditions.paused | conditions.sick
+        failed = down.union(*(nodes - each for each in conditions.majorities(nodes)))
+        has_majority = bool(conditions.majorities(nodes - down))
+        behind = failed | {node for node, until in self._recovered_at.items() if until > time}
+        recovered_at = max(time, self.full_until) + RECOVERY_SECONDS
+        # No node recovers without a majority.
+        self._recovered_at.update(dict.fromkeys(failed if has_majority else behind, recovered_at))
+        moment = Moment(time, conditions, failed, failed if has_majority else nodes, behind)
+        if moment.separated:
+            self._calm_at = recovered_at
+        if not self.moments or (self.moments[-1].conditions, self.moments[-1].behind) != (conditions, behind):
+            self.moments.append(moment)
+            if time < self._calm_at:
+                self._extend_outage(moment, has_majority=has_majority)
+        if self.current is not None and time >= self._calm_at:
+            self.current.end = time
+
+    def replicated_at(self, time: float) -> float:
+        """Return when a write of some time must have reached all replicas that have not failed."""
+        return max(time, self.full_until) + LAG_SECONDS
+
+    def during(self, start: float, end: float) -> list[Moment]:
+        """Return the moments that overlap a period."""
+        first, last = (bisect_right(self.moments, time, key=lambda each: each.time) for time in (start, end))
+        return self.moments[max(first - 1, 0) : last]
+
+    def _extend_outage(self, moment: Moment, *, has_majority: bool) -> None:
+        if self.current is None:
+            self.outages.append(Outage(moment.time))
+        outage, conditions = self.outages[-1], moment.conditions
+        outage.moments.append(moment)
+        outage.has_restart |= bool(conditions.dead or conditions.stopped)
+        outage.has_partition |= bool(conditions.cut or conditions.paused)
+        outage.lacks_majority |= not has_majority
+        outage.behind_max = max(outage.behind_max, len(moment.behind))

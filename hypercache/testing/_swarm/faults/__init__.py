@@ -1,0 +1,1 @@
+"""Faults and operator actions, and the nemesis that injects them."""

@@ -1,0 +1,236 @@
+"""Faults of processes, machines and disks."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.testing._swarm.checks.timeline import RECOVERY_SECONDS
+from hypercache.testing._swarm.faults.base import Fault
+from hypercache.testing._swarm.faults.network import CutOff
+from hypercache.testing.cluster._device import DiskFault
+from hypercache.testing.cluster._whole.directory import DataDirectory
+
+if TYPE_CHECKING:
+    from hypercache.testing._swarm.scenario import SwarmScenario
+    from hypercache.testing.cluster.machine import Machine
+
+_POLL_SECONDS: Final = 0.1
+
+
+class Kill(Fault):
+    """A node is killed. Its files keep everything that it has written."""
+
+    weight = 3.0
+    may_stay = True
+    loses_files = False
+
+    def is_possible(self) -> bool:
+        """Return whether the node is up."""
+        return self.host.alive
+
+    def begin(self) -> None:
+        """Kill the node."""
+        self.host.die(durable=not self.loses_files)
+        self._stage.stopped.discard(self.host.number)
+        self._stage.note_exit(self.host, loses_files=self.loses_files)
+
+    def end(self) -> None:
+        """Start the node."""
+        self._stage.restart(self.host)
+
+
+class PowerLoss(Kill):
+    """A machine loses power, which loses or tears the writes that are not synced."""
+
+    weight = 2.0
+
+    def begin(self) -> None:
+        """Cut the power."""
+        super().begin()
+        self.host.directory.lose_power(self._random)
+
+
+class LostFiles(Kill):
+    """A node restarts without the files of its stores."""
+
+    weight = 0.7
+    loses_files = True
+
+
+class LostDirectory(LostFiles):
+    """A node restarts at once with its id and an empty data directory.
+
+    Raft is not safe if a node forgets its log while another one fails, so no other fault overlaps this one.
+    """
+
+    weight = 0.5
+    may_stay = False
+
+    def is_possible(self) -> bool:
+        """Return whether no other node is affected by a fault."""
+        moment = self._stage.timeline.moments[-1]
+        return self.host.alive and not moment.separated and moment.behind <= {self.host.number}
+
+    def begin(self) -> None:
+        """Restart the node on another directory."""
+        super().begin()
+        self.host.directory = self._replacement()
+        self._stage.reserved_until = self._stage.now + RECOVERY_SECONDS + 1.0
+        self._world.clock.schedule(self._random.random(), self._stage.restart, self.host)
+
+    def end(self) -> None:
+        """Do nothing."""
+
+    def _replacement(self) -> DataDirectory:
+        return DataDirectory(self.host.number, self.host.points)
+
+
+class OldDirectory(LostDirectory):
+    """A node restarts for a copy of its data directory. Soon after, it restarts again, on that copy."""
+
+    weight = 1.5
+
+    def begin(self) -> None:
+        """Take the copy."""
+        restart = Kill(self._stage, self.host, self._random)
+        restart.begin()
+        self._copy = self.host.directory.copy()
+        restart.end()
+        self._world.clock.schedule(self._random.uniform(0.1, self._random.choice((0.5, 3.0))), self._restore)
+
+    def _restore(self) -> None:
+        if self._stage.load.is_running and self.is_possible():
+            self._world.trace(f"node {self.host.number} gets its old data directory")
+            self._stage.restored.add(self.host.number)
+            super().begin()
+
+    def _replacement(self) -> DataDirectory:
+        return self._copy
+
+
+class RestartWhileCutOff(CutOff):
+    """A node is cut off, and restarts with or without the files of its stores."""
+
+    weight = 2.0
+
+    def is_possible(self) -> bool:
+        """Return whether the node is up."""
+        return self.host.alive
+
+    def begin(self) -> None:
+        """Cut the node off, and restart it."""
+        super().begin()
+        restart = self._random.choice((Kill, LostFiles))(self._stage, self.host, self._random)
+        restart.begin()
+        restart.end()
+
+
+class Blackout(Fault):
+    """All nodes lose power."""
+
+    weight = 0.4
+
+    def begin(self) -> None:
+        """Cut the power."""
+        self._parts = [PowerLoss(self._stage, each, self._random) for each in self._stage.hosts if each.alive]
+        for each in self._parts:
+            each.begin()
+
+    def end(self) -> None:
+        """Start the nodes within a second."""
+        for each in self._parts:
+            self._world.clock.schedule(self._random.random(), each.end)
+
+
+class Pause(Fault):
+    """A node is frozen."""
+
+    weight = 2.5
+    may_stay = True
+
+    def is_possible(self) -> bool:
+        """Return whether the node runs."""
+        return self.host.is_running
+
+    def begin(self) -> None:
+        """Freeze the node."""
+        self.host.sleep()
+
+    def end(self) -> None:
+        """Resume the node."""
+        self.host.wake()
+
+
+class Stop(Pause):
+    """A node stops gracefully."""
+
+    weight = 1.5
+
+    def begin(self) -> None:
+        """Begin the shutdown."""
+        self._stage.stopped.add(self.host.number)
+        self._stage.note_exit(self.host)
+        self.host.stop()
+
+    def end(self) -> None:
+        """Start the node once its shutdown has ended."""
+        if self.host.is_stopping:
+            self._world.clock.schedule(_POLL_SECONDS, self.end)
+        else:
+            self._stage.restart(self.host)
+
+
+class SickDisk(Pause):
+    """The disk of a node's Raft log, that of its stores, or both are full, hung or slow."""
+
+    weight = 1.0
+    may_stay = False
+
+    def begin(self) -> None:
+        """Break the disks."""
+        fault = self._random.choice(list(DiskFault))
+        raft, stores = self._random.choice(((fault, None), (None, fault), (fault, fault)))
+        self._world.trace(f"the Raft disk is {raft or 'well'}, and the disk of the stores is {stores or 'well'}")
+        self.host.set_disk_faults(raft=raft, stores=stores)
+
+    def end(self) -> None:
+        """Repair the disks."""
+        self.host.set_disk_faults()
+
+
+class ProxyFailure(Fault):
+    """A proxy is killed or frozen."""
+
+    @classmethod
+    def fits(cls, scenario: SwarmScenario) -> bool:
+        """Return whether there is a proxy."""
+        return bool(scenario.proxies)
+
+    def begin(self) -> None:
+        """Kill or freeze the machine."""
+        self._machine = self._random.choice(self._machines())
+        self._random.choice((self._machine.die, self._machine.sleep))()
+        self._world.trace(f"{self._machine.name} is {'frozen' if self._machine.alive else 'dead'}")
+
+    def end(self) -> None:
+        """Start or resume the machine."""
+        self._machine.wake()
+        if not self._machine.alive and not self._machine.left:
+            self._machine.start()
+
+    def _machines(self) -> list[Machine[Any]]:
+        return list(self._world.proxies.values())
+
+
+class StorageFailure(ProxyFailure):
+    """A storage node is killed or frozen."""
+
+    weight = 3.0
+
+    @classmethod
+    def fits(cls, scenario: SwarmScenario) -> bool:
+        """Return whether there is a storage tier."""
+        return scenario.has_tier
+
+    def _machines(self) -> list[Machine[Any]]:
+        return list(self._world.storage_nodes.values())

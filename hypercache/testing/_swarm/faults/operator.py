@@ -1,0 +1,224 @@
+"""Operator actions. They use the documented commands, which a cluster with faults may refuse."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.cluster_state.state import Level
+from hypercache.testing._swarm.faults.base import Fault
+from hypercache.testing._swarm.faults.machines import Stop
+from hypercache.testing._swarm.history import Request
+from hypercache.testing._swarm.stage import NUMBERED_STORES, STORE, creation_of
+from hypercache.testing.cluster.standby.pair import is_error
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.testing._swarm.history import Command
+    from hypercache.testing._swarm.scenario import StoreSpec, SwarmScenario
+    from hypercache.testing.cluster._whole.host import WholeHost
+
+_NODE: Final = "HYPERCACHE.NODE"
+_NODES_MIN_COUNT: Final = 3
+_NODES_MAX_COUNT: Final = 5
+_MAPPED_DATABASE: Final = 3
+_POLL_SECONDS: Final = 0.25
+
+
+class Action(Fault):
+    """An operator's command."""
+
+    weight = 0.6
+
+    def _send(self, command: Command, succeeded: Callable[[], object] = bool) -> None:
+        """Send a command to a node without a fault, if there is one."""
+
+        def on_reply(reply: Any) -> None:
+            self._world.trace(f"{' '.join(map(str, command))}: {reply!r:.100}")
+            if not is_error(reply):
+                succeeded()
+
+        failed = self._stage.timeline.moments[-1].failed
+        hosts = [each for each in self._stage.hosts if each.alive and each.number not in failed]
+        self._stage.operator.send(self._world, [command], on_reply, self._random.choice(hosts) if hosts else None)
+
+
+# Members
+
+
+class Join(Action):
+    """A new node joins."""
+
+    moves_slots = True
+
+    def is_possible(self) -> bool:
+        """Return whether there is room, and no partition that the node would bridge."""
+        return len(self._stage.hosts) < _NODES_MAX_COUNT and not self._world.wires.cut
+
+    def begin(self) -> None:
+        """Start the node."""
+        self._world.add(0.0)
+
+
+class Remove(Action):
+    """A node is removed."""
+
+    moves_slots = True
+    subcommand = "REMOVE"
+
+    def is_possible(self) -> bool:
+        """Return whether enough members with slots remain."""
+        remaining = {each.node_id for each in self._world.log.state.ring} - self._world.leaving - {self.host.number}
+        return len(remaining) >= _NODES_MIN_COUNT
+
+    def begin(self) -> None:
+        """Send the command."""
+        self._world.leaving.add(self.host.number)
+        self._send((_NODE, self.subcommand, self.host.number))
+
+
+class Drain(Remove):
+    """A node gives up its slots."""
+
+    subcommand = "DRAIN"
+
+
+class RollingRestart(Action):
+    """The nodes restart in turn, each once the one before has had the time to recover."""
+
+    def begin(self) -> None:
+        """Restart the first node."""
+        self._continue(self._stage.hosts)
+
+    def _continue(self, hosts: list[WholeHost]) -> None:
+        stage = self._stage
+        if not hosts or not stage.load.is_running:
+            return
+        if stage.timeline.current is None:
+            stop = Stop(stage, hosts.pop(), self._random)
+            if stop.is_possible():
+                self._world.trace(f"node {stop.host.number} stops")
+                stop.begin()
+                stop.end()
+        self._world.clock.schedule(_POLL_SECONDS, self._continue, hosts)
+
+
+class RaiseLevel(Action):
+    """The held feature level is raised."""
+
+    weight = 4.0
+
+    @classmethod
+    def fits(cls, scenario: SwarmScenario) -> bool:
+        """Return whether the level is held."""
+        return scenario.is_held
+
+    def begin(self) -> None:
+        """Send the command."""
+        self._send((_NODE, "RAISE-FEATURE-LEVEL"), self._raised)
+
+    def _raised(self) -> None:
+        self._stage.losses.held_until = min(self._stage.losses.held_until, self._stage.now)
+
+
+# Stores
+
+
+class StoreAction(Action):
+    """An action on a random store of some kind."""
+
+    @classmethod
+    def suits(cls, store: StoreSpec) -> bool:
+        """Return whether it applies to a store. By default the store must be a named one."""
+        return store.name not in NUMBERED_STORES
+
+    @classmethod
+    def fits(cls, scenario: SwarmScenario) -> bool:
+        """Return whether there is such a store."""
+        return any(map(cls.suits, scenario.stores))
+
+    def is_possible(self) -> bool:
+        """Return whether there still is such a store."""
+        return any(map(self.suits, self._stage.load.stores))
+
+    def _store(self) -> StoreSpec:
+        return self._random.choice(list(filter(self.suits, self._stage.load.stores)))
+
+
+class SentinelFailover(StoreAction):
+    """An unsharded store gets another primary."""
+
+    moves_slots = True
+
+    @classmethod
+    def suits(cls, store: StoreSpec) -> bool:
+        """Return whether the store has one primary."""
+        return store.is_exclusive
+
+    def begin(self) -> None:
+        """Send the command."""
+        self._send(("SENTINEL", "FAILOVER", self._store().name))
+
+
+class Reshard(StoreAction):
+    """A store is sharded or unsharded."""
+
+    weight = 3.0
+    moves_slots = True
+
+    @classmethod
+    def suits(cls, store: StoreSpec) -> bool:
+        """Return whether the store's workloads run in both modes."""
+        return store.is_resharded
+
+    def begin(self) -> None:
+        """Send the command."""
+        name = self._store().name
+        self._send((STORE, "SET", name, "SHARDING", "on" if name in self._world.log.state.layout.unsharded else "off"))
+
+
+class MapStore(StoreAction):
+    """A database number is mapped to a store. New connections then select the number."""
+
+    def is_possible(self) -> bool:
+        """Return whether the number is unused."""
+        return not self._stage.has_mapping and super().is_possible()
+
+    def begin(self) -> None:
+        """Send the command."""
+        self._stage.has_mapping = True
+        self._send((STORE, "MAP", _MAPPED_DATABASE, self._store().name))
+
+
+class Recreate(StoreAction):
+    """A store is dropped, and created again with the same name and any consistency level."""
+
+    weight = 1.2
+
+    def begin(self) -> None:
+        """Send the commands. If one fails, the name is not used again."""
+        old, load = self._store(), self._stage.load
+        level = self._random.choice(list(Level))
+        new = replace(old, level=level, replicas=3, has_resolver=False, is_resharded=False, incarnation=old.incarnation + 1)
+        load.remove_store(old)
+
+        def create() -> None:
+            self._send(creation_of(new), lambda: load.add_store(new, self._world.log.state.version))
+
+        self._send((STORE, "DROP", old.name), create)
+
+
+class FlushAll(Action):
+    """FLUSHALL is sent to a node, if possible to one that has failed."""
+
+    def is_possible(self) -> bool:
+        """Return whether the node is up, and no better one is."""
+        failed = [each for each in self._stage.hosts if each.alive and each.number in self._stage.timeline.moments[-1].failed]
+        return self.host in failed if failed else self.host.alive
+
+    def begin(self) -> None:
+        """Send the command."""
+        stage, request = self._stage, Request("FLUSHALL", [("FLUSHALL",)])
+        stage.losses.flushes.append(request)
+        stage.load.clients.send(self.host, stage.scenario.stores[0], request, "all")

@@ -1,0 +1,131 @@
+"""The parameters of a run."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from enum import StrEnum
+from typing import Any, Final
+
+from hypercache.cluster_state.state import Level
+
+HELD_LEVEL: Final = 5
+MAXMEMORY_BYTES: Final = 800_000
+
+
+class Memory(StrEnum):
+    """The memory mode of the nodes."""
+
+    UNLIMITED = "unlimited"
+    EVICTING = "evicting"
+    """Full, and keys with a TTL are evicted."""
+    REFUSING = "refusing"
+    """Full during the first faults, without eviction."""
+
+
+@dataclass(frozen=True)
+class StoreSpec:
+    """One incarnation of a store."""
+
+    name: str
+    level: Level = Level.ASYNC
+    replicas: int = 3
+    sharding: str = "on"
+    is_resharded: bool = False  # whether the operator may change `sharding`
+    has_resolver: bool = False
+    workloads: tuple[str, ...] = ()  # their class names
+    incarnation: int = 0
+
+    @property
+    def is_async(self) -> bool:
+        """Whether its consistency level is ``async``."""
+        return self.level is Level.ASYNC
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether it is an ``async`` store that has one primary throughout the run, even in a partition."""
+        return self.is_async and self.sharding == "off" and not self.is_resharded
+
+    def __str__(self) -> str:
+        return f"{self.name} ({_differences(self, 'name')})"
+
+
+@dataclass(frozen=True)
+class Step:
+    """A planned fault or operator action. It does not depend on the other steps, so that any of them can be left out."""
+
+    number: int
+    kind: str  # its class name
+    at: float  # seconds after the start of the workloads
+    seconds: float = 0.0  # its duration
+    node: int = 0  # selects the node, modulo the number of nodes
+    aim: str = ""  # if set, it waits for the first such transition after `at`
+
+    def __str__(self) -> str:
+        moment = f"at the first '{self.aim}' after" if self.aim else "at"
+        return f"{self.number}: {self.kind} {moment} {self.at:.2f} s"
+
+
+@dataclass(frozen=True, kw_only=True)
+class SwarmScenario:
+    """Everything that a seed draws before the run."""
+
+    nodes: int = 3
+    proxies: int = 0
+    replicas: int = 3  # of the numbered databases
+    on_partition: str = "serve"
+    persistence: str = "none"
+    fsync: str = "everysec"
+    memory: Memory = Memory.UNLIMITED
+    has_small_outbox: bool = False
+    has_few_tombstones: bool = False
+    has_standby: bool = False
+    is_held: bool = False  # whether the cluster starts at `HELD_LEVEL`
+    out_after: int = 0  # ``raft.out_after``; 0 for a time longer than the run
+    skew: float = 0.0  # the maximum difference between two clocks, in seconds
+    stores: tuple[StoreSpec, ...] = ()
+    steps: tuple[Step, ...] = ()
+
+    @property
+    def has_tier(self) -> bool:
+        """Whether there are storage nodes."""
+        return self.persistence == "storage"
+
+    def settings(self) -> list[str]:
+        """Return the settings of all nodes. The files are small, so that segments, snapshots and compactions are frequent."""
+        settings = [
+            "resp.databases=4",
+            "cluster.forward_timeout=2",
+            "cluster.reconnect_max=0.5",
+            "cluster.vnodes=64",
+            f"cluster.on_partition={self.on_partition}",
+            f"replication.replicas={self.replicas}",
+            "replication.last_copy_wait=5",
+            f"raft.out_after={self.out_after or 600}",
+            "raft.segment=16384",
+            "raft.snapshot_after=4096",
+            "raft.keep=50",
+            f"persistence.mode={self.persistence}",
+            f"persistence.fsync={self.fsync}",
+            "persistence.segment=32768",
+            "persistence.rewrite_after=16384",
+            'persistence.snapshot_after=["4 1"]',
+        ]
+        optional = {
+            f"memory.maxmemory={MAXMEMORY_BYTES}": self.memory is not Memory.UNLIMITED,
+            "memory.policy=volatile-lru": self.memory is Memory.EVICTING,
+            "replication.outbox=12": self.has_small_outbox,
+            "replication.tombstones_max=2": self.has_few_tombstones,
+            "remote.listen=127.0.0.1:7381": self.has_standby,
+            f"cluster.max_feature_level={HELD_LEVEL}": self.is_held,
+        }
+        return settings + [setting for setting, applies in optional.items() if applies]
+
+    def __str__(self) -> str:
+        cluster = f"cluster: {self.nodes} nodes ({_differences(self, 'nodes', 'stores', 'steps')})"
+        return "\n".join((cluster, *(f"store: {each}" for each in self.stores)))
+
+
+def _differences(parameters: Any, *omitted: str) -> str:
+    """Describe the fields that differ from their defaults."""
+    values = ((each, getattr(parameters, each.name)) for each in fields(parameters) if each.name not in omitted)
+    return ", ".join(f"{each.name}={value}" for each, value in values if value != each.default)

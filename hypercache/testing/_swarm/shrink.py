@@ -1,0 +1,27 @@
+"""Reduces the steps of a failed run."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+_Step = TypeVar("_Step")
+
+
+def fewest(steps: Sequence[_Step], fails: Callable[[tuple[_Step, ...]], bool]) -> tuple[_Step, ...]:
+    """Return steps that still fail, and of which no single one can be left out. All ``steps`` together must fail.
+
+    Later steps are tried first, because leaving them out does not change the events before them.
+    """
+    kept = tuple(steps)
+    position, needed = len(kept), 0
+    while needed < len(kept):
+        position = (position - 1) % len(kept)
+        others = kept[:position] + kept[position + 1 :]
+        if fails(others):
+            kept, needed = others, 0
+        else:
+            needed += 1
+    return kept

@@ -1,0 +1,117 @@
+"""Workloads whose lists collect unique numbers, so that a read names each write that it reflects."""
+
+from __future__ import annotations
+
+from types import NoneType
+from typing import TYPE_CHECKING, Final
+
+from hypercache.cluster_state.state import Level
+from hypercache.testing._swarm.history import Request
+from hypercache.testing._swarm.workloads.base import Workload, transaction
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.testing._swarm.history import Command, Violation
+
+_ACCOUNTS_COUNT: Final = 4
+_TRANSFER: Final = (
+    "redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) return {redis.call('RPUSH', KEYS[3], ARGV[1])}"
+)
+
+
+class Appends(Workload):
+    """RPUSH to one list. It has each required number, none twice, and none whose write was refused."""
+
+    def write(self, value: int) -> Request:
+        """Append a number."""
+        return Request("push", [("RPUSH", self.key, value)], value, int)
+
+    def read(self) -> Request:
+        """Read the list."""
+        return Request("read", [("LRANGE", self.key, 0, -1)], reply_type=list)
+
+    def elements(self, read: Request) -> list[bytes]:
+        """Return the numbers that a read has found."""
+        return list(read.reply)
+
+    def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
+        """Compare the numbers with the writes."""
+        found = [int(each) for each in self.elements(read)]
+        if len(set(found)) < len(found):
+            yield self.violation("applied twice", f"{read} has {found}", read)
+        if extra := set(found) - {each.value for each in self.writes if each.may_precede(read)}:
+            yield self.violation("refused but applied", f"{read} has {sorted(extra)}", read)
+        for write in required:
+            if write.value and write.value not in found:
+                yield self.violation("lost", f"{write} is missing in {read}, which has {found}", write)
+
+
+class Queue(Appends):
+    """A job queue with blocking pops. Each job is waiting or taken, and a taken job does not return."""
+
+    has_transactions = True
+
+    def write(self, value: int) -> Request:
+        """Add or take a job."""
+        if self.random.random() < 0.55:
+            return super().write(value)
+        return Request("take", [("BLMOVE", self.key, f"{self.key}taken", "LEFT", "RIGHT", "0.5")], reply_type=(bytes, NoneType))
+
+    def read(self) -> Request:
+        """Read the taken and the waiting jobs."""
+        return Request("read", transaction(("LRANGE", f"{self.key}taken", 0, -1), ("LRANGE", self.key, 0, -1)), reply_type=list)
+
+    def elements(self, read: Request) -> list[bytes]:
+        """Return all jobs. One that is in both lists counts once: see `judge_atomicity`."""
+        taken, waiting = read.reply
+        return list(dict.fromkeys(taken)) + [each for each in waiting if each not in taken]
+
+    def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
+        """Check that each job that a client has received is taken."""
+        yield from super().judge(read, [])
+        for write in required:
+            if write.kind == "take" and write.reply is not None and write.reply not in read.reply[0]:
+                yield self.violation("lost", f"{write} took {write.reply!r}, but {read} has {read.reply}", write)
+
+    def judge_atomicity(self, read: Request, required: list[Request]) -> Iterator[Violation]:
+        """Check that no move has lost or duplicated a job."""
+        yield from super().judge(read, required)
+        if len(self.elements(read)) < sum(map(len, read.reply)):
+            yield self.violation("torn", f"{read} has a job twice: {read.reply}", read)
+
+
+class Transfers(Appends):
+    """Transfers by MULTI, WATCH and script, each with an entry in a journal. The balances total 0."""
+
+    has_transactions = True
+
+    @property
+    def _accounts(self) -> list[str]:
+        spans_slots = self.store.is_exclusive or self.store.level is Level.RAFT
+        return [f"{self.name if spans_slots else self.key}:{each}" for each in range(_ACCOUNTS_COUNT)]
+
+    def write(self, value: int) -> Request:
+        """Transfer ``value`` between two accounts."""
+        source, target = self.random.sample(self._accounts, 2)
+        multi = transaction(("DECRBY", source, value), ("INCRBY", target, value), ("RPUSH", self.key, value))
+        forms: dict[str, list[Command]] = {
+            "multi": multi,
+            "watch": [("WATCH", source), *multi],
+            "script": [("EVAL", _TRANSFER, 3, source, target, self.key, value)],
+        }
+        kind = self.random.choice(list(forms))
+        return Request(kind, forms[kind], value, list)
+
+    def read(self) -> Request:
+        """Read the journal and the balances."""
+        return Request("read", transaction(("LRANGE", self.key, 0, -1), ("MGET", *self._accounts)), reply_type=list)
+
+    def elements(self, read: Request) -> list[bytes]:
+        """Return the journal."""
+        return list(read.reply[0])
+
+    def judge_atomicity(self, read: Request, required: list[Request]) -> Iterator[Violation]:
+        """Check the total."""
+        if total := sum(int(each or 0) for each in read.reply[1]):
+            yield self.violation("torn", f"the balances total {total} in {read}", self.writes[-1] if self.writes else read)

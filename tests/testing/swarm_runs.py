@@ -1,0 +1,104 @@
+"""Script that runs small scenarios of the swarm simulation with few slots, and prints their results as JSON."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import replace
+from typing import Any
+from unittest.mock import patch
+
+from twisted.internet.defer import succeed
+
+import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
+from hypercache.changes.dispatcher import Changes
+from hypercache.cluster.control.control_plane import ControlPlane
+from hypercache.cluster.control.reconciler import Reconciler
+from hypercache.cluster_state.state import Level
+from hypercache.persistence.stores.log import StoreLog
+from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
+from hypercache.testing._swarm.load import WORKLOADS
+from hypercache.testing._swarm.scenario import Memory, Step, StoreSpec, SwarmScenario
+from hypercache.testing._swarm.simulation import simulate_swarm
+from hypercache.testing.raft.simulation import SimulationError
+from hypercache.testing.sim.seeds import prepare_process
+
+from .planting import Mutants
+
+MUTANTS = mutant = Mutants()
+
+_SHARED = tuple(name for name, kind in WORKLOADS.items() if not kind.needs_own_store)
+_LEVELS = (
+    StoreSpec("default", workloads=_SHARED),
+    *(StoreSpec(each, Level(each), workloads=_SHARED) for each in ("quorum", "raft")),
+)
+_FLUSHED = StoreSpec("db1", sharding="off", workloads=("Flushes",))
+_SWAPPED = (replace(_FLUSHED, workloads=("Swaps",)), StoreSpec("db2", sharding="off"))
+_PLAIN = SwarmScenario(stores=(StoreSpec("default", workloads=("Appends",)),))
+
+WITHOUT_FAULTS = (
+    SwarmScenario(proxies=1, persistence="log", has_standby=True, stores=(*_LEVELS, *_SWAPPED)),
+    SwarmScenario(persistence="storage", memory=Memory.EVICTING, stores=(_LEVELS[0], _FLUSHED)),
+)
+
+
+@mutant
+def the_log_gets_no_changes() -> list[Any]:
+    add = Changes.add
+    return [
+        patch.object(Changes, "add", lambda self, each, **more: None if isinstance(each, StoreLog) else add(self, each, **more))
+    ]
+
+
+@mutant
+def raft_reads_need_no_majority() -> list[Any]:
+    return [patch.object(ControlPlane, "read", lambda self, **_: succeed(None))]
+
+
+@mutant
+def the_leader_ignores_suspicions() -> list[Any]:
+    return [patch.object(Reconciler, "suspected", lambda *_: None)]
+
+
+SCENARIOS = {
+    "the_log_gets_no_changes": replace(_PLAIN, persistence="log", steps=(Step(0, "Reset", 1.0), Step(1, "Blackout", 5.0))),
+    "raft_reads_need_no_majority": SwarmScenario(
+        stores=(StoreSpec("raft", Level.RAFT, workloads=("Counter",)),), steps=(Step(0, "CutOff", 0.5, 5.0),)
+    ),
+    "the_leader_ignores_suspicions": SwarmScenario(
+        stores=(StoreSpec("default", workloads=("Register",)), StoreSpec("named")), steps=(Step(0, "Pause", 5.0, 100.0),)
+    ),
+}
+
+
+def failure_of(seed: int, scenario: SwarmScenario) -> str:
+    try:
+        simulate_swarm(seed, 6.0, scenario, shrinks=len(scenario.steps) > 1)
+    except SimulationError as error:
+        return str(error)
+    return ""
+
+
+def with_and_without(name: str) -> tuple[str, str]:
+    """Return the first failure with a mutant, and that of the same seed without it."""
+    with MUTANTS[name]():
+        seed, failure = next(((seed, text) for seed in range(10) if (text := failure_of(seed, SCENARIOS[name]))), (0, ""))
+    return failure, failure_of(seed, SCENARIOS[name])
+
+
+def transitions() -> list[str]:
+    """Return the transitions that occur while one node restarts and another one joins."""
+    reached: list[str] = []
+    with patch.object(SwarmNemesis, "_reached", lambda self, name, node: self._is_active and reached.append(name)):
+        failure_of(0, replace(_PLAIN, persistence="snapshot", steps=(Step(0, "Kill", 0.0, 2.0), Step(1, "Join", 4.0))))
+    return reached
+
+
+if __name__ == "__main__":
+    prepare_process()
+    results = {
+        "tallies": [str(simulate_swarm(0, 5.0, each).tally) for each in WITHOUT_FAULTS],
+        "transitions": transitions(),
+        **{name: with_and_without(name) for name in MUTANTS},
+    }
+    sys.stdout.write(json.dumps(results))

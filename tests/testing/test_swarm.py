@@ -1,0 +1,71 @@
+"""The swarm simulation: what seeds draw, determinism, planted bugs and the shrinker. No test depends on the order of events."""
+
+from __future__ import annotations
+
+import json
+from itertools import product
+from typing import Any
+
+import pytest
+
+from hypercache.cluster_state.state import Level
+from hypercache.testing._swarm.draw import swarm_scenario_of
+from hypercache.testing._swarm.faults.nemesis import FAULTS
+from hypercache.testing._swarm.faults.transitions import Transition
+from hypercache.testing._swarm.load import WORKLOADS
+from hypercache.testing._swarm.scenario import Memory
+from hypercache.testing._swarm.shrink import fewest
+from hypercache.testing._swarm.simulation import SWARM_SECONDS
+from hypercache.testing.command import main
+
+from .subprocesses import run_module
+
+
+@pytest.mark.medium
+def test_seeds_combine_each_fault_with_each_workload_and_level() -> None:
+    scenarios = [swarm_scenario_of(seed, SWARM_SECONDS) for seed in range(3000)]
+    pairs = [(step.kind, store) for each in scenarios for step in each.steps for store in each.stores]
+    # A storage tier refuses SWAPDB.
+    possible = set(product(FAULTS, WORKLOADS)) - {("StorageFailure", "Swaps")}
+    assert {(kind, name) for kind, store in pairs for name in store.workloads} == possible
+    assert {(kind, store.level) for kind, store in pairs} == set(product(FAULTS, Level))
+    assert {(step.aim, each.memory) for each in scenarios for step in each.steps if step.aim} == set(product(Transition, Memory))
+
+
+@pytest.mark.parametrize("needed", [(), (0,), (1, 4), (0, 1, 2, 3, 4)])
+def test_the_shrinker_keeps_only_the_needed_steps(needed: tuple[int, ...]) -> None:
+    assert fewest(range(5), set(needed).issubset) == needed
+
+
+def test_the_shrinker_tries_a_step_again_after_another_has_gone() -> None:
+    assert fewest("abc", lambda steps: "".join(steps) in ("bc", "b")) == ("b",)
+
+
+@pytest.mark.parametrize("arguments", [["--steps=1"], ["--copies", "--no-shrink"], ["--swarm", "--steps=one"]])
+def test_invalid_options_are_refused(arguments: list[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(arguments)
+
+
+@pytest.mark.deterministic
+def test_runs_are_equal_in_every_process() -> None:
+    arguments = ("hypercache.testing", "--swarm", "--seed", "1", "--seconds", "8", "--trace")
+    # The events must be equal even if the seed finds a violation.
+    first, second = (run_module(*arguments, hash_seed=each, may_fail=True) for each in "12")
+    assert " begins: " in first
+    assert first == second
+
+
+@pytest.mark.deterministic
+def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
+    """One process runs them all, because its start costs more than a scenario."""
+    results: dict[str, Any] = json.loads(run_module("tests.testing.swarm_runs"))
+    for tally in results.pop("tallies"):
+        assert int(tally.split()[0]) > 40
+        assert tally.endswith(" 0.0 % excusable")
+    assert set(results.pop("transitions")) == set(Transition)
+    assert [without for _, without in results.values()] == ["", "", ""]
+    assert "lost (Appends, async)" in results["the_log_gets_no_changes"][0]
+    assert "--swarm --steps=1 --seed" in results["the_log_gets_no_changes"][0]
+    assert "(Counter, raft)" in results["raft_reads_need_no_majority"][0]
+    assert "the majority does not serve (async)" in results["the_leader_ignores_suspicions"][0]

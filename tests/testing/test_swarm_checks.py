@@ -1,0 +1,192 @@
+"""The checks of the swarm simulation, on made-up faults and histories."""
+
+from __future__ import annotations
+
+import random
+from itertools import permutations
+from math import inf
+from typing import Any
+
+import pytest
+from hiredis import ReplyError
+
+from hypercache.cluster_state.state import Level
+from hypercache.testing._swarm.checks.losses import Losses, Reason
+from hypercache.testing._swarm.checks.timeline import Conditions, Timeline
+from hypercache.testing._swarm.clients import outcome_of
+from hypercache.testing._swarm.history import Request
+from hypercache.testing._swarm.load import WORKLOADS
+from hypercache.testing._swarm.scenario import Memory, StoreSpec, SwarmScenario
+from hypercache.testing._swarm.tally import WriteTally
+from hypercache.testing._swarm.workloads.base import Workload
+from hypercache.testing.checker.histories import Outcome
+
+NODES = frozenset((1, 2, 3))
+SHARDED, EXCLUSIVE, QUORUM = StoreSpec("a"), StoreSpec("b", sharding="off"), StoreSpec("c", Level.QUORUM)
+ALL_LINKS = set(permutations(NODES, 2))
+CUT_OFF = (10, 20, "cut", {each for each in ALL_LINKS if 1 in each})
+ALL_DEAD = (10, 20, "dead", NODES)
+
+
+def losses_after(*faults: tuple[int, int, str, Any], **scenario: Any) -> Losses:
+    """Each fault has its start, its end, a field of `Conditions` and the members of that field."""
+    timeline = Timeline()
+    for time in range(40):
+        current = {name: frozenset(members) for start, end, name, members in faults if start <= time < end}
+        timeline.record(time, Conditions(NODES, NODES, **current))
+    return Losses(SwarmScenario(**scenario), timeline)
+
+
+def request(kind: str, time: float, value: int = 0, reply: Any = 1, **fields: Any) -> Request:
+    fields = {"machine": 2, "outcome": Outcome.OK, "ended_at": time + 0.01, **fields}
+    return Request(kind, value=value, sent_at=time, reply=reply, **fields)
+
+
+def read(reply: Any, time: float = 35.0, **fields: Any) -> Request:
+    return request("read", time, reply=reply, **fields)
+
+
+def group_of(name: str, requests: list[Request], losses: Losses, store: StoreSpec = SHARDED, *, is_plain: bool = False) -> Workload:
+    group = WORKLOADS[name]("g", store, random.Random(0), losses)
+    group.is_plain = is_plain
+    for each in requests:
+        (group.reads if each.kind == "read" else group.writes).append(each)
+    return group
+
+
+def verdict(*arguments: Any, **options: Any) -> str:
+    return next((each.kind.partition(" (")[0] for each in group_of(*arguments, **options).violations()), "")
+
+
+EXCUSES = {
+    "no fault": ([], 15, 1, 0, None),
+    "long before a failure": ([CUT_OFF], 5, 1, 0, None),
+    "just before a failure": ([CUT_OFF], 9.9, 2, 0, Reason.UNCONFIRMED),
+    "confirmed just before a failure": ([CUT_OFF], 9.9, 1, 1, None),
+    "at the minority": ([CUT_OFF], 15, 1, 0, Reason.UNCONFIRMED),
+    "at the majority": ([CUT_OFF], 15, 2, 0, None),
+    "at a proxy in a partition": ([CUT_OFF], 15, 101, 0, Reason.UNCONFIRMED),
+    "after the recovery": ([CUT_OFF], 30, 1, 0, None),
+    "a graceful stop": ([(10, 20, "stopped", {1})], 9.9, 1, 0, None),
+    "a graceful stop while cut off": ([CUT_OFF, (10, 20, "stopped", {1})], 15, 1, 0, Reason.UNCONFIRMED),
+    "two nodes fail after WAIT 1": ([(10, 20, "dead", {1, 2})], 9.9, 1, 1, Reason.COPIES_FAILED),
+    "two nodes fail after WAIT 2": ([(10, 20, "dead", {1, 2})], 9.9, 1, 2, None),
+    "a cut while another node recovers": ([(5, 9, "dead", {2}), CUT_OFF], 11, 3, 1, None),
+    "a cut while both others recover": ([(5, 9, "dead", {2, 3}), CUT_OFF], 11, 3, 1, Reason.NONE_IN_SYNC),
+    "all links fail": ([(10, 20, "cut", ALL_LINKS)], 9.9, 1, 1, None),
+    "not synced before all nodes fail": ([ALL_DEAD], 9, 1, 2, Reason.NONE_IN_SYNC),
+    "synced before all nodes fail": ([ALL_DEAD], 5, 1, 0, None),
+}
+
+
+@pytest.mark.parametrize("case", EXCUSES)
+def test_only_the_guides_table_excuses_a_lost_write(case: str) -> None:
+    faults, time, machine, confirmed, expected = EXCUSES[case]
+    losses, write = losses_after(*faults), request("push", time, machine=machine, confirmed=confirmed)
+    assert next((each.reason for each in losses.excuses(SHARDED, write)), None) is expected
+    assert not list(losses.excuses(QUORUM, write))
+
+
+@pytest.mark.parametrize(("fault", "read_at", "expected"), [(ALL_DEAD, 35, ""), (ALL_DEAD, 5, "lost"), (CUT_OFF, 35, "lost")])
+def test_an_empty_node_excuses_old_writes_only_once_no_replica_is_in_sync(fault: Any, read_at: int, expected: str) -> None:
+    losses = losses_after(fault)
+    losses.timeline.outages[0].emptied.add(1)
+    assert verdict("Appends", [request("push", 1, 7), read([], read_at)], losses) == expected
+
+
+PUSH, SET, DELETE = request("push", 1, 7), request("set", 1, 7), request("delete", 2)
+HISTORIES = [
+    ("Appends", [PUSH, read([b"7"])], ""),
+    ("Appends", [PUSH, read([])], "lost"),
+    ("Appends", [PUSH, read([], 1.005)], ""),
+    ("Appends", [PUSH, read([b"7", b"7"])], "applied twice"),
+    ("Appends", [request("push", 1, 7, outcome=Outcome.FAILED), read([b"7"])], "refused but applied"),
+    ("Appends", [request("push", 1, 7, outcome=Outcome.UNKNOWN, ended_at=inf), read([], 2), read([b"7"])], ""),
+    ("Appends", [request("push", 1, 7, b"OK", reply_type=int)], "wrong reply"),
+    ("Counter", [request("incr", 1), read(b"1")], ""),
+    ("Counter", [request("incr", 1), read(None)], "lost"),
+    ("Counter", [request("incr", 1), read(b"2")], "applied twice"),
+    ("Queue", [PUSH, request("take", 2, reply=b"7"), read([[b"7"], []])], ""),
+    ("Queue", [PUSH, request("take", 2, reply=b"7"), read([[], [b"7"]])], "lost"),
+    ("Queue", [PUSH, read([[], []])], "lost"),
+    ("Queue", [PUSH, read([[b"7"], [b"7"]])], "torn"),
+    ("Transfers", [PUSH, read([[b"7"], [b"-7", b"7"]])], ""),
+    ("Transfers", [PUSH, read([[b"7"], [b"-7", None]])], "torn"),
+    ("Register", [SET, DELETE, read([None])], ""),
+    ("Register", [SET, read([None])], "lost"),
+    ("Register", [SET, request("set", 2, 8), read([b"7"])], "lost"),
+    ("Sessions", [SET, DELETE, request("prolong", 3), read([b"7"])], "deleted key is back"),
+    ("Expiring", [SET, request("set briefly", 2, 8), read([b"8"], 2.5), read([None])], ""),
+    ("Expiring", [request("set briefly", 2, 8), read([b"8"])], "not expired"),
+    ("Flushes", [SET, read([b"7", None, b"7"])], "torn"),
+]
+
+
+@pytest.mark.parametrize(("name", "requests", "expected"), HISTORIES)
+def test_a_workload_judges_its_reads(name: str, requests: list[Request], expected: str) -> None:
+    assert verdict(name, requests, losses_after()) == expected
+
+
+def test_a_counter_in_a_quorum_store_must_be_linearizable() -> None:
+    assert verdict("Counter", [request("incr", 1), request("incr", 2)], losses_after(), QUORUM) == "not linearizable"
+
+
+def test_eviction_excuses_a_miss_but_no_old_value() -> None:
+    losses = losses_after(memory=Memory.EVICTING)
+    assert verdict("Sessions", [SET, read([None])], losses) == ""
+    assert verdict("Sessions", [SET, DELETE, read([b"7"])], losses) == "deleted key is back"
+
+
+@pytest.mark.parametrize(("store", "machine", "expected"), [(SHARDED, 1, ""), (SHARDED, 2, "lost"), (QUORUM, 1, "lost")])
+def test_only_an_async_read_at_the_minority_may_be_stale(store: StoreSpec, machine: int, expected: str) -> None:
+    assert verdict("Appends", [request("push", 13, 7), read([], 15, machine=machine)], losses_after(CUT_OFF), store) == expected
+
+
+@pytest.mark.parametrize(("time", "is_plain", "expected"), [(14, True, ""), (14, False, "lost"), (5, True, "lost")])
+def test_a_minority_overwrites_only_the_partitions_writes_to_plain_keys(time: int, is_plain: bool, expected: str) -> None:
+    requests = [request("push", time, 7, confirmed=1), request("push", 15, 8, machine=1), read([b"8"])]
+    assert verdict("Appends", requests, losses_after(CUT_OFF), is_plain=is_plain) == expected
+
+
+@pytest.mark.parametrize(("faults", "expected"), [([CUT_OFF], "lost"), ([CUT_OFF, (17, 18, "dead", {1})], "")])
+def test_a_minoritys_plain_key_survives_unless_a_node_restarts(faults: list[Any], expected: str) -> None:
+    assert verdict("Register", [request("set", 15, 7, machine=1), read([None])], losses_after(*faults), is_plain=True) == expected
+
+
+@pytest.mark.parametrize(("time", "expected"), [(10.5, ""), (15, "accepted by a minority")])
+def test_a_minority_must_soon_refuse_writes_to_an_exclusive_store(time: float, expected: str) -> None:
+    assert verdict("Appends", [request("push", time, 7, machine=1)], losses_after(CUT_OFF), EXCLUSIVE) == expected
+
+
+@pytest.mark.parametrize(("fault", "expected"), [(ALL_DEAD, ""), ((10, 20, "cut", ALL_LINKS), "torn"), (CUT_OFF, "torn")])
+def test_a_transaction_may_be_torn_only_if_no_replica_was_in_sync(fault: Any, expected: str) -> None:
+    assert verdict("Transfers", [request("multi", 9.9, 7), read([[], [b"7"]])], losses_after(fault)) == expected
+
+
+@pytest.mark.parametrize(("crashed", "expected"), [({1}, False), ({1, 2}, True)])
+def test_a_quorum_store_may_need_recovery_only_if_a_majority_has_lost_writes(crashed: set[int], expected: bool) -> None:
+    losses = losses_after(ALL_DEAD)
+    losses.timeline.outages[0].crashed = crashed
+    assert losses.may_need_recovery(QUORUM) is expected
+
+
+@pytest.mark.parametrize(
+    ("reply", "is_closed", "expected"),
+    [
+        ([1], True, Outcome.OK),
+        (None, False, Outcome.FAILED),
+        (ReplyError("CLUSTERDOWN no leader"), False, Outcome.FAILED),
+        (ReplyError("CLUSTERDOWN no leader"), True, Outcome.UNKNOWN),
+        (ReplyError("UNKNOWN no majority"), False, Outcome.UNKNOWN),
+        (ReplyError("WRONGTYPE not a list"), False, Outcome.OK),
+    ],
+)
+def test_only_a_refusal_on_an_open_connection_means_that_a_write_has_not_run(
+    reply: Any, is_closed: bool, expected: Outcome
+) -> None:
+    assert outcome_of(Request("watch", [("WATCH", "key")]), reply, is_closed=is_closed) is expected
+
+
+def test_the_tally_gives_the_share_of_excusable_writes() -> None:
+    tally = WriteTally.of([group_of("Appends", [PUSH, request("push", 15, 8, machine=1)], losses_after(CUT_OFF))])
+    assert str(tally + tally) == "4 acknowledged writes, 50.0 % excusable; 50.0 % not confirmed by WAIT"
