@@ -9,6 +9,7 @@ from hypercache.admin.health import assess
 from hypercache.cli.status import health_lines
 from hypercache.cluster_state.losses import lineage_of
 from hypercache.limits import LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.slots import SLOTS, slot_of
 from tests.admin.test_cluster_report import HEALTHY
 from tests.external_replicas.simulated import SimulatedReplica
@@ -86,7 +87,7 @@ def test_a_restart_with_the_data_is_no_loss(numbers, settings):
 @pytest.mark.parametrize("durable", [False, True])
 def test_keys_from_before_level_6_count_after_the_raise(durable):
     cluster = with_store(SimulatedCluster(3, HELD_AT_5))
-    assert ask(cluster, "HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") == 6
+    assert ask(cluster, "HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") == FEATURE_LEVEL
     cluster.run(0.2)
     restart(cluster, 1, 2, 3, durable=durable)
     assert losses(cluster) == ({} if durable else {"single": (SLOTS, 0, 0)})
@@ -236,11 +237,11 @@ def test_a_restart_at_the_standby_compares_only_the_stores_without_another_copy(
 
 
 @pytest.mark.parametrize("held", [0, 1], ids=["source", "standby"])
-def test_clusters_of_levels_5_and_6_form_a_pair(held):
+def test_clusters_of_level_5_and_the_latest_form_a_pair(held):
     one = Region(1, LISTEN, *[HELD_AT_5] * (held == 0))
     source, standby = one, Region(1, LISTEN, *[HELD_AT_5] * (held == 1), neighbour=one)
     source.run(1.0)
-    assert {source.state.feature_level, standby.state.feature_level} == {5, 6}
+    assert {source.state.feature_level, standby.state.feature_level} == {5, FEATURE_LEVEL}
     assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
     source.fill()
     catch_up(source)

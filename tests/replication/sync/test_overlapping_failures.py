@@ -241,7 +241,7 @@ def test_a_late_replica_merges_independent_keys(fault, feature_level):
     bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
     await_balances(bank, [100, 100, 100])
     # A copy with a history offers no key after a restart.
-    assert bank.ask(bank.first, "GET", key) == (None if (fault, feature_level) == ("kill", 6) else b"kept")
+    assert bank.ask(bank.first, "GET", key) == (None if fault == "kill" and feature_level >= 6 else b"kept")
 
 
 def test_a_replica_that_has_refused_changes_gets_the_next_ones_as_soon_as_it_is_in_sync():
