@@ -204,6 +204,11 @@ USES = {
         "IS_WEB and shop.owner",
     ),
     "counter": (f"counts = dict(a=0)\ndef get():\n counts['a'] += 1\n return {ENVIRON}", "get()", "IS_WEB and get()"),
+    "dict with a counter, filled later": (
+        "config = dict(calls=0)\ndef get():\n config['calls'] += 1\n return config['owner']",
+        "get()",
+        f"config['owner'] = {ENVIRON}\nIS_WEB and get()",
+    ),
     "deep attribute": (f"N = types.SimpleNamespace\nconfig = N(a=N(b=N(owner={ENVIRON})))", "config.a.b.owner", ""),
     "namespace filled later": ("config = types.SimpleNamespace()", "config.owner", f"config.owner = {ENVIRON}"),
     "large": (f"rows = [{ENVIRON}] * 2000", "rows[0]", ""),

@@ -150,6 +150,12 @@ class _Search:
             for scope, name, value in found:
                 seen.add((scope, name))
                 self.variables[scope, name] = self._text_of(value)
+                if name in self._modified and issubclass(type(value), dict):
+                    # Only some of its entries are state.
+                    entries = dict.items(value)
+                    self.scopes[id(value)] = {
+                        key: each for key, each in entries if type(key) is str and f"[{key}]" not in self._modified
+                    }
 
     def _text_of(self, value: Any) -> str:
         """Describe data. A path into the program that an object or a dict holds counts in full only if the code names it."""

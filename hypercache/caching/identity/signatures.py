@@ -344,10 +344,15 @@ def modifies(function: Any, parameters: Collection[str]) -> bool:
 
 
 def modified_names(code: CodeType) -> set[str]:
-    """Return the attributes and the variables, other than local ones, that some code assigns or whose objects it modifies."""
+    """Return the attributes and the variables, other than local ones, that some code assigns or whose objects it modifies.
+
+    The constant keys of the items that it assigns are included in brackets.
+    """
     assigned = {each.argval for each in dis.get_instructions(code) if each.opname in ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR")}
     targets = _modified_objects(code)
     variables = {each.argument for each in targets if each.operation == "LOAD"} - {*code.co_varnames}
+    keys = [node.operands[-1] for node in _nodes(code) if node.operation == "STORE_SUBSCR"]
+    assigned |= {f"[{each.argument}]" for each in keys if each.operation == "CONSTANT"}
     return assigned | variables | {each.argument for each in targets if each.operation == "ATTRIBUTE"}
 
 
