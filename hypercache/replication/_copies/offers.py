@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.stamps import joined
@@ -23,16 +22,6 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import Offer, OfferedWrite
 
 _NOT_NOW: Final = GenericError(ErrorCode.STALE_RING, 0, "this node cannot decide on these writes now")
-
-
-class WriteKind(IntEnum):
-    """The values of `OfferedWrite.kind`."""
-
-    WHOLE = 0
-    """A value or a deletion."""
-    IF_MISSING = 1
-    """The same from an incomplete copy, whose client may have taken the key for missing."""
-    DEADLINE = 2
 
 
 class OfferHandler:
@@ -73,15 +62,19 @@ class OfferHandler:
 
         later = [each for each in offer.writes if store.is_later(each.key, _stamp(each))]
         independent = IndependentKeys(store)
-        taken = [each for each in later if gate.merges_keys_of(store) and each.key in independent and _applies(each, store)]
-        wanted = {each.key: _stamp(each) for each in taken if each.kind != WriteKind.DEADLINE}
-        for each in taken:
-            if each.kind == WriteKind.DEADLINE:
+        wanted, retimed = {}, 0
+        for each in later:
+            if not gate.merges_keys_of(store) or each.key not in independent:
+                continue
+            if _takes_value(each, store):
+                wanted[each.key] = _stamp(each)
+            elif each.value_hlc < each.hlc and not each.is_blind and store.contains(each.key):
                 # As a revision, it replaces the member's value and loses to any later write.
                 store.apply_deadline(each.key, each.deadline, _stamp(each) + 1, 0, relay=True)
+                retimed += 1
                 self._replicator.poke()
         gate.admit(context.node_id, name, wanted)
-        gate.count_discarded(context.node_id, name, offer.discarded + len(later) - len(taken))
+        gate.count_discarded(context.node_id, name, offer.discarded + len(later) - len(wanted) - retimed)
         return OfferResponse(store.floor.to_bytes(16), bytes(each.key in wanted for each in offer.writes))
 
 
@@ -89,12 +82,13 @@ def _stamp(write: OfferedWrite) -> int:
     return joined(write.hlc, write.origin)
 
 
-def _applies(write: OfferedWrite, store: Store) -> bool:
-    """Return whether a write may replace the state of its key, which has an earlier stamp or none."""
-    if store.contains(write.key):
-        return write.kind != WriteKind.IF_MISSING
-    if write.kind == WriteKind.DEADLINE:
+def _takes_value(write: OfferedWrite, store: Store) -> bool:
+    """Return whether the value of a write, or its deletion, replaces the state of its key."""
+    stamp = joined(write.value_hlc, write.origin)
+    if not write.value_hlc or not store.is_later(write.key, stamp):
         return False
+    if store.contains(write.key):
+        return not write.is_blind
     # The key may have been deleted after that write. A miss is always right in a store that evicts, and an old value is not.
     is_evictable = store.policy.evicts and (bool(write.deadline) or not store.policy.volatile_only)
-    return not is_evictable or _stamp(write) > store.latest_lost_tombstone
+    return not is_evictable or stamp > store.latest_lost_tombstone

@@ -60,10 +60,12 @@ class OwnWrites(Sink):
         is_of_peer = any(0 <= origin - node_id < REVISIONS_COUNT for node_id in self._replicator.peers)
         return origin == self._replicator.ring.committed.own_id or not is_of_peer
 
-    def is_deadline_only(self, store: Store, key: bytes) -> bool:
-        """Return whether this node has changed a key's deadline, and not its value."""
+    def value_stamp(self, store: Store, key: bytes) -> int:
+        """Return the stamp with which this node has set or deleted a key that it has written; 0 if it has only set deadlines."""
         change = self._deadlines.get(store.name, {}).get(key)
-        return change is not None and bool(change.follows) and not self.includes(store, change.follows)
+        if change is None or not change.follows or not store.table.stamp_of(key):
+            return store.last_stamp(key)
+        return change.follows if self.includes(store, change.follows) else 0
 
     def maintain(self) -> None:
         """Follow the acks and the silence of the members. Call it several times per second."""
@@ -128,7 +130,8 @@ class OwnWrites(Sink):
             else:
                 listed.pop(key, None)
         for key, change in deadlines.items():
-            listed[key] = merged(listed[key], change) if key in listed else change
+            earlier = listed.get(key)
+            listed[key] = merged(earlier, change) if earlier is not None and earlier.follows else change
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
         """Forget the changes that the primaries have overwritten, or that this node has dropped."""

@@ -16,7 +16,6 @@ from xxhash import xxh64_intdigest
 
 from hypercache.changes.stamps import halves
 from hypercache.errors import HyperCacheError, LinkLostError
-from hypercache.replication._copies.offers import WriteKind
 from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync._screening import IndependentKeys
@@ -130,16 +129,16 @@ class Replacement:
         for key, stamp in stamps.items():
             copy = copies.table.at(slot_of(key))
             if self._own_writes.includes(store, stamp) and not copies.placement.view.exclusive and key in independent:
-                writes.append(OfferedWrite(self._kind_of(store, key, copy), *halves(stamp), store.table.deadline(key) or 0, key))
+                writes.append(self._offer_of(store, key, copy))
             elif not copy.is_attached and (not self._has_settled or self._own_writes.is_recent(store, stamp)):
                 discarded += 1
         return writes, discarded
 
-    def _kind_of(self, store: Store, key: bytes, copy: Copy) -> WriteKind:
-        if store.table.stamp_of(key) and self._own_writes.is_deadline_only(store, key):
-            return WriteKind.DEADLINE
-        was_complete = self._has_settled and store.last_stamp(key) <= self._first_drops.get(store.name, math.inf)
-        return WriteKind.WHOLE if was_complete or not copy.is_incomplete else WriteKind.IF_MISSING
+    def _offer_of(self, store: Store, key: bytes, copy: Copy) -> OfferedWrite:
+        stamp = store.last_stamp(key)
+        was_complete = self._has_settled and stamp <= self._first_drops.get(store.name, math.inf)
+        value_hlc, _ = halves(self._own_writes.value_stamp(store, key))
+        return OfferedWrite(copy.is_incomplete and not was_complete, value_hlc, *halves(stamp), store.table.deadline(key) or 0, key)
 
     async def _send(self, node_id: int, store: Store, keys: list[bytes]) -> None:
         sent: Deferred[bool] = Deferred()

@@ -110,10 +110,11 @@ class CopyReportResponse(Message, frozen=True, gc=False):
 
 
 class OfferedWrite(Message, frozen=True, gc=False):
-    """A write without its value; kind 0 a value or a deletion, 1 the same only for a missing key, 2 a new deadline."""
+    """The last write to a key, without its value."""
 
-    PARTS = (length("key", 4), u8("kind"), u64("hlc"), u64("origin"), u64("deadline"), blob("key"))
-    kind: int
+    PARTS = (length("key", 4), flag("is_blind"), u64("value_hlc"), u64("hlc"), u64("origin"), u64("deadline"), blob("key"))
+    is_blind: bool  # the copy was incomplete, so the client may have taken the key for missing
+    value_hlc: int  # of the write that has set or deleted the value; 0 if only the deadline is offered
     hlc: int
     origin: int
     deadline: int  # Unix milliseconds; 0 for none

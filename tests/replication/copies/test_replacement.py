@@ -320,3 +320,15 @@ def test_a_broadcast_client_is_told_of_a_discarded_write():
     assert client.ask("CLIENT", "TRACKING", "ON", "BCAST") == b"OK"
     settle(cluster)
     assert client.replies == [[b"invalidate", [b"{t}"]]]
+
+
+@pytest.mark.parametrize(("is_deleted", "expected"), [(True, None), (False, b"own")])
+def test_a_new_deadline_does_not_make_an_unreplicated_value_later(is_deleted, expected):
+    cluster = sharded()
+    fail_over(cluster, 3)
+    for_each_key(cluster.client(3), "SET", "own", "EX", 100)
+    for_each_key(cluster.client(1), "DEL" if is_deleted else "GET")
+    for seconds in (200, 300):
+        for_each_key(cluster.client(3), "EXPIRE", seconds)
+    settle(cluster)
+    assert values(cluster) == {expected}
