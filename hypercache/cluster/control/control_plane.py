@@ -143,6 +143,7 @@ class ControlPlane:
         self._founding: Any = None
         # The end of the log with which this member has restarted; None for a node that joins or founds its cluster in this run.
         self._recovered_index: int | None = None
+        self._has_founded = False
         self._replacing: Any = None  # the timer of `_remove_former_selves`
         check_bootstrap(settings.cluster)
         if not founding_wait(settings, identity):
@@ -177,6 +178,7 @@ class ControlPlane:
 
     def _found(self, storage: RaftStorage) -> None:
         """Bootstrap a cluster that never had a second member, if not done yet. This node is the only initial voter."""
+        self._has_founded = True
         first = SnapshotMeta(0, 0, Configuration((self._identity.node_id,)))
         if storage.is_empty:
             self._recovered = Recovered(HardState(), storage.found(first.configuration), [])
@@ -343,6 +345,15 @@ class ControlPlane:
         )
 
     # Public interface
+
+    @property
+    def may_replay_former_self(self) -> bool:
+        """Whether this node has joined without a log, and the applied state counts it as in sync although it has not claimed that.
+
+        A node that has kept its id and lost its directory repeats boot numbers, so the log's earlier entries seem to describe it.
+        """
+        has_joined = self.consensus is not None and self._recovered_index is None and not self._has_founded
+        return has_joined and self.is_marked_in_sync and not (self._reconciler is not None and self._reconciler.has_claimed_sync)
 
     @property
     def is_only_member(self) -> bool:

@@ -70,8 +70,8 @@ class ServingMonitor:
 
     def check_replayed(self, view: View) -> None:
         """Doubt the first view in which a restarted node has slots. The ring may have had more nodes since."""
-        is_doubtful = self.may_be_outdated() and not (self._has_doubted_replay or self._control.is_only_member)
-        if is_doubtful and any(any(each.owned) for each in (view, *view.stores.values())):
+        is_doubtful = (self.may_be_outdated() and not self._control.is_only_member) or self._control.may_replay_former_self
+        if is_doubtful and not self._has_doubted_replay and any(any(each.owned) for each in (view, *view.stores.values())):
             self._has_doubted_replay = True
             self._stalls.confirm()
 
