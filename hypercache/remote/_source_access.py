@@ -25,7 +25,7 @@ def login_checksums(user: User) -> tuple[int, ...]:
 
 
 class SourceAccess:
-    """What a node of a standby knows about the client port of its source (`hypercache.resp.sentinel.Source`).
+    """The client port of a source, as a node of its standby sees it (`hypercache.resp.sentinel.Source`).
 
     Attributes:
         logins: those of the source; None if it has not sent any.

@@ -1,4 +1,4 @@
-"""The swarm simulation: what seeds draw, determinism, planted bugs and the shrinker. No test depends on the order of events."""
+"""The swarm simulation: what seeds draw, determinism, planted bugs and the shrinker."""
 
 from __future__ import annotations
 
@@ -69,3 +69,9 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
     assert "--swarm --steps=1 --seed" in results["the_log_gets_no_changes"][0]
     assert "(Counter, raft)" in results["raft_reads_need_no_majority"][0]
     assert "the majority does not serve (async)" in results["the_leader_ignores_suspicions"][0]
+
+
+@pytest.mark.deterministic
+def test_an_emptied_node_serves_no_slot_from_the_log_that_it_replays() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "25", "--steps=1,2", "--trace", "--no-shrink")
+    assert "begins: LostDirectory" in events

@@ -23,9 +23,9 @@ _ROUNDS_COUNT: Final = 2
 
 
 class OwnWrites(Sink):
-    """A record's stamp tells which node has written it, and when. So a node that reaches its replicas keeps one stamp per store.
+    """A record's stamp shows which node has written it, and when. So a node that reaches its replicas keeps one stamp per store.
 
-    A stamp does not tell whether only the deadline has changed, and it ends with the key's expiry. So a node that has not heard
+    A stamp does not show whether only the deadline has changed, and it ends with the key's expiry. So a node that has not heard
     from a majority for ``silence`` seconds also lists the keys whose deadlines it sets, until its copies are attached again.
     """
 
@@ -103,7 +103,7 @@ class OwnWrites(Sink):
         """Advance `_replicated`, by one step per call of `maintain`. It sends nothing."""
         while True:
             stamps = self._stamps()
-            # The journals reach the feeds meanwhile.
+            # The journals reach the feeds before the next step.
             yield
             peers = self._replicator.peers.values()
             watches = [AckWatch(peer, follows_position=True) for peer in peers]
