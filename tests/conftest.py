@@ -127,7 +127,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.fixture(
-    params=[7, pytest.param(6, marks=pytest.mark.medium), pytest.param(5, marks=pytest.mark.deterministic)],
+    params=[7, pytest.param(6, marks=pytest.mark.trial), pytest.param(5, marks=pytest.mark.deterministic)],
     ids="level {}".format,
 )
 def feature_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:

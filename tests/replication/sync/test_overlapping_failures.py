@@ -230,7 +230,7 @@ def test_a_late_replica_with_the_only_copy_keeps_it(sharding):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_a_late_replica_merges_independent_keys(fault, feature_level):
+def test_a_late_replica_merges_independent_keys_only_below_level_7(fault, feature_level):
     bank = five_nodes("on")
     key = next(key for each in count() if slot_of(key := b"key%d" % each) == slot_of(bank.accounts[0].encode()))
     bank.stall(bank.third)
@@ -240,8 +240,9 @@ def test_a_late_replica_merges_independent_keys(fault, feature_level):
     await_in_sync(bank, bank.first)
     bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
     await_balances(bank, [100, 100, 100])
-    # A copy with a history offers no key after a restart.
-    assert bank.ask(bank.first, "GET", key) == (None if fault == "kill" and feature_level >= 6 else b"kept")
+    # A copy with a history offers no key after a restart. From level 7 on, it offers only the writes of its own node.
+    is_merged = feature_level == 5 or (feature_level, fault) == (6, "pause")
+    assert bank.ask(bank.first, "GET", key) == (b"kept" if is_merged else None)
 
 
 def test_a_replica_that_has_refused_changes_gets_the_next_ones_as_soon_as_it_is_in_sync():
