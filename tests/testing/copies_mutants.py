@@ -8,6 +8,7 @@ from unittest.mock import patch
 from hypercache.changes.stamps import origin_of
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._copies import gate
+from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.roles.wiring.sharding import ShardingWiring
@@ -25,7 +26,8 @@ def _only_the_senders_stamps_are_judged() -> list[Any]:
     def accepts(self: gate.CopyGate, node_id: int, report: Any, name: str, versions: Any, **named: Any) -> bool:
         return real(self, node_id, report, name, [each for each in versions if origin_of(each[1]) == node_id], **named)
 
-    return [patch.object(gate.CopyGate, "_accepts", accepts)]
+    # The gate sees such versions only if the replaced copy sends them.
+    return [patch.object(gate.CopyGate, "_accepts", accepts), patch.object(Copies, "is_one_way", lambda *_: False)]
 
 
 @mutant

@@ -24,7 +24,7 @@ SCENARIOS: Final = {
     "wait_misses_a_second_outage": replace(_PARTITIONS, faults={"flap": 1.0}),
     "a_store_with_a_tier_merges_all_writes": replace(_PARTITIONS, mode=Mode.OFF, has_tier=True),
     "the_tier_gets_writes_that_no_replica_has": replace(_PARTITIONS, has_tier=True),
-    "the_writes_of_a_former_source_are_merged": replace(_PARTITIONS, mode=Mode.OFF, source_nodes=1),
+    "the_writes_of_a_former_source_are_merged": replace(_PARTITIONS, source_nodes=3),
 }
 """The parameters that each fault needs. The seed still determines the transactions and the faults."""
 
