@@ -143,10 +143,10 @@ class ControlPlane:
         self._founding: Any = None
         # The end of the log with which this member has restarted; None for a node that joins or founds its cluster in this run.
         self._recovered_index: int | None = None
-        self._has_founded = False
         self._replacing: Any = None  # the timer of `_remove_former_selves`
         check_bootstrap(settings.cluster)
-        if not founding_wait(settings, identity):
+        self._joins = bool(founding_wait(settings, identity))  # whether this boot waits to join a cluster, or has done so
+        if not self._joins:
             self._found_or_recover()
             self.founding_decided.callback(None)
 
@@ -154,7 +154,8 @@ class ControlPlane:
         """Recover the cluster from disk, or found one if no seed is set or the seeds have ``chosen`` this node (rule 13)."""
         identity, join = self._identity, self._settings.cluster.join
         if not identity.cluster_id:
-            if join and not chosen:
+            self._joins = bool(join) and not chosen
+            if self._joins:
                 return
             if identity.clustered:
                 raise _must_rejoin("has left its cluster in order to rejoin")
@@ -178,7 +179,6 @@ class ControlPlane:
 
     def _found(self, storage: RaftStorage) -> None:
         """Bootstrap a cluster that never had a second member, if not done yet. This node is the only initial voter."""
-        self._has_founded = True
         first = SnapshotMeta(0, 0, Configuration((self._identity.node_id,)))
         if storage.is_empty:
             self._recovered = Recovered(HardState(), storage.found(first.configuration), [])
@@ -352,8 +352,7 @@ class ControlPlane:
 
         A node that has kept its id and lost its directory repeats boot numbers, so the log's earlier entries seem to describe it.
         """
-        has_joined = self.consensus is not None and self._recovered_index is None and not self._has_founded
-        return has_joined and self.is_marked_in_sync and not (self._reconciler is not None and self._reconciler.has_claimed_sync)
+        return self._joins and self.is_marked_in_sync and not (self._reconciler is not None and self._reconciler.has_claimed_sync)
 
     @property
     def is_only_member(self) -> bool:
