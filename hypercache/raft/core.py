@@ -149,7 +149,7 @@ class Raft:
     @property
     def ticks_left(self) -> int:
         """How many ticks may be batched without delaying a campaign. A leader's heartbeats are delayed by that much."""
-        if isinstance(self.role, Leader) or not self.promotable:
+        if isinstance(self.role, Leader) or not (self.promotable or self.leader):
             return self.options.election_ticks
         return max(1, self._timeout - self._elapsed)
 

@@ -22,10 +22,13 @@ class Follower:
         self._assembly = Assembly()
 
     def tick(self) -> None:
-        """Campaign after an election timeout."""
+        """Campaign after an election timeout. A learner forgets its leader instead, so that it too notices a partition."""
         raft = self._raft
-        if raft.timed_out() and raft.promotable:
-            raft.campaign()
+        if raft.timed_out():
+            if raft.promotable:
+                raft.campaign()
+            else:
+                raft.become_follower(raft.term, 0)
 
     def append(self, message: AppendEntries) -> AppendResponse:
         """Handle AppendEntries from the current leader and return the response (figure 2, AppendEntries RPC)."""

@@ -241,3 +241,18 @@ def test_invalid_configuration_is_refused(voters: list[int], learners: list[int]
     """control-plane.md, "Leader actions": at most 7 voters."""
     with pytest.raises(ConfigurationChangeError):
         THREE.change(voters, learners)
+
+
+def test_a_learner_forgets_a_silent_leader_until_it_hears_from_it_again() -> None:
+    group = Group.of(2, PLAIN, learners=[3])
+    leader, learner = group.elect(1), group.raft(3)
+    for _ in range(PLAIN.election_ticks - 1):
+        learner.tick()
+    assert learner.leader == 1
+    for _ in range(learner.ticks_left):
+        learner.tick()
+    assert learner.leader == 0
+    leader.raft.propose(b"x")
+    group.settle()
+    learner.tick()
+    assert (learner.leader, learner.term) == (1, 1)
