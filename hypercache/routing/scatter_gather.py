@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 _UNREACHABLE: Final = "CLUSTERDOWN a node that holds a part of the store cannot be reached; try again"
 _CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: no store is emptied before they are set right"
 _FLUSH_INTERRUPTED: Final = "UNKNOWN the store became read-only during the flush, which may or may not have happened"
+_FLUSH_UNCONFIRMED: Final = "UNKNOWN a node has not confirmed the flush, which may or may not have happened"
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
 
 
@@ -46,8 +47,12 @@ def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
 
 
 def _fail_flush(task: CommandTask, reply: bytes) -> None:
-    """Pass on one node's error after the others may have flushed. READONLY would claim that nothing has changed."""
-    task.reply(error(_FLUSH_INTERRUPTED) if reply.startswith(b"-READONLY") else reply)
+    """Pass on an error after some node may have flushed. A refusal would claim that nothing has changed."""
+    if reply.startswith(b"-READONLY"):
+        reply = error(_FLUSH_INTERRUPTED)
+    elif reply.startswith((*_RETRIED, b"-BUSY", b"-CLOCKAHEAD", b"-LOADING")):
+        reply = error(_FLUSH_UNCONFIRMED)
+    task.reply(reply)
 
 
 class FlushOptions(NamedTuple):
@@ -72,6 +77,13 @@ class _LiveGather(msgspec.Struct, eq=False):
     replies: dict[int, bytes] = msgspec.field(default_factory=dict)
     in_flight: set[int] = msgspec.field(default_factory=set)
     timer: Any = None  # the next attempt; it is active until the command has ended
+
+    def fail(self, reply: bytes) -> None:
+        """End the command with an error."""
+        if self.entry is shard_queries.share_flush:
+            _fail_flush(self.task, reply)
+        else:
+            self.task.reply(reply)
 
 
 class ScatterGather:
@@ -232,7 +244,9 @@ class ScatterGather:
 
         def on_committed(reply: bytes) -> None:
             if reply == OK:
-                self._query_primaries(session, task, shard_queries.share_count, [], lambda _: task.reply(OK))
+                sink = collect_replies(1, lambda errors: _fail_flush(task, errors[0]), task.sink.deadline, task.sink.call)
+                confirmation = CommandTask(task.entry, task.request, sink, 0)
+                self._query_primaries(session, confirmation, shard_queries.share_count, [], lambda _: task.reply(OK))
             else:
                 task.reply(reply)
 
@@ -324,7 +338,7 @@ class ScatterGather:
         if gather.replies and not waiting:
             gather.callback(gather.replies)
         elif may_expire and not self._may_retry(gather.task):
-            gather.task.refuse(_UNREACHABLE)
+            gather.fail(error(_UNREACHABLE))
         else:
             gather.timer = self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._ask_missing, gather, may_expire=True)
             for node in [each for each in waiting if each not in gather.in_flight]:
@@ -343,10 +357,7 @@ class ScatterGather:
                 gather.callback(gather.replies)
         elif not reply.startswith(_RETRIED):
             gather.timer.cancel()
-            if gather.entry is shard_queries.share_flush:
-                _fail_flush(gather.task, reply)
-            else:
-                gather.task.reply(reply)
+            gather.fail(reply)
 
     def _run_here(self, session: Session, task: CommandTask) -> None:
         """Run the query for this node's own slots. The reply waits for the same guarantees as any other."""
