@@ -481,6 +481,7 @@ class QuorumStores(Sink):
 
     def _tick(self) -> None:
         if not self.stores:
+            self._cut_off_since = None
             return
         now = self.seconds()
         self._check_links()

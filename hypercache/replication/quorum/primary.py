@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.outbox import COPIED
-from hypercache.changes.record_codec import stamp_in
+from hypercache.changes.record_codec import NOTHING, TOMBSTONE, entry, stamp_in
 from hypercache.listeners import Listeners
 from hypercache.replication.quorum._limits import QUORUM_EXPIRE_COUNT, QUORUM_EXPIRE_FIELD_STEPS_COUNT
 from hypercache.replication.quorum._refill import Refiller
@@ -327,6 +327,9 @@ class QuorumPrimary:
         for node_id, feed in self._feeds.items():
             if feed.overflowed and self.is_linked(node_id):
                 feed.overflowed = False
+                # A comparison that finds no difference acknowledges nothing.
+                for slot, key in self.pending.unsettled():
+                    feed.outbox.add_copies(slot, (key,))
                 self.comparer.sweep(node_id, self._shared_with(node_id))
 
     def _is_quiet(self, epoch: Epoch) -> bool:
@@ -354,6 +357,9 @@ class QuorumPrimary:
         found = self._record_cache.get(key)
         if found is None:
             record = sendable_record(self.store, key)
+            if record.kind == NOTHING and (stamp := self.pending.stamp_of(slot, key)):
+                # The tombstone was dropped at its limit.
+                record = entry(TOMBSTONE, key, stamp)
             found = self._record_cache[key] = SentChange(slot, key, stamp_in(record), epoch), record
         return found
 

@@ -224,6 +224,10 @@ class PendingWrites:
         entries = self._slots.get(slot)
         return entries is not None and key in entries
 
+    def stamp_of(self, slot: int, key: bytes) -> int:
+        """Return the stamp of a key's change if it `is_pending`, and otherwise 0."""
+        return self._slots[slot][key].stamp if self.is_pending(slot, key) else 0
+
     def unsettled(self) -> list[tuple[int, bytes]]:
         """Return all pending keys outside groups as (slot, key)."""
         return [(slot, key) for slot, entries in self._slots.items() for key in entries]
