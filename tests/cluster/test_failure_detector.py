@@ -173,6 +173,15 @@ def test_local_pause_does_not_count_as_silence() -> None:
     assert subject.suspects(last + 63.0)
 
 
+def test_traffic_that_is_read_after_a_local_pause_is_not_moved_into_the_future() -> None:
+    subject = detector()
+    now = beat(subject, 50) + 60.0
+    (node,) = subject.suspects(now)
+    subject.record_arrival(node, now)
+    subject.discount_stall(60.0, now)
+    assert (subject.suspects(now + 0.5), subject.suspects(now + 3.0)) == (set(), {node})
+
+
 def test_out_of_order_heartbeats_are_ignored() -> None:
     subject = detector()
     last = beat(subject, 50)

@@ -352,7 +352,11 @@ class ControlPlane:
 
         A node that has kept its id and lost its directory repeats boot numbers, so the log's earlier entries seem to describe it.
         """
-        return self._joins and self.is_marked_in_sync and not (self._reconciler is not None and self._reconciler.has_claimed_sync)
+        return self._joins and self._has_unclaimed_mark
+
+    @property
+    def _has_unclaimed_mark(self) -> bool:
+        return self.is_marked_in_sync and not (self._reconciler is not None and self._reconciler.has_claimed_sync)
 
     @property
     def is_only_member(self) -> bool:
@@ -559,8 +563,7 @@ class ControlPlane:
             return
         assert self.consensus is not None, "it has applied the state"
         proposer = self.consensus.foreign_boot()
-        was_in_sync = self.is_marked_in_sync and not self._reconciler.has_claimed_sync
-        if own.boot > identity.boot or proposer >= identity.boot or was_in_sync:
+        if own.boot > identity.boot or proposer >= identity.boot or self._has_unclaimed_mark:
             used = max(own.boot, proposer)
             self._recovered_index = None
             identity.skip_boots(used)

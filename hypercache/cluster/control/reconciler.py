@@ -339,7 +339,7 @@ class Reconciler:
         self._checked_at = now
         if late > self._interval:
             # This node itself was stalled, so the silence is no evidence against other nodes.
-            self._detector.discount_stall(late)
+            self._detector.discount_stall(late, now)
         self._detect(now, is_late=not is_repeat and now > self._due_at + _LATE_SECONDS)
         if self._leads:
             self._reported_to = 0
@@ -432,13 +432,18 @@ class Reconciler:
         return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
 
     def _has_successors(self, state: ControlState) -> bool:
-        """Return True if other members are in sync. The leader first gets time to mark those down that have failed in an outage.
+        """Return True if other members are in sync. The leader first gets time to record the failures and restarts of an outage.
 
-        Otherwise a dead member would count as the last one that was in sync.
+        Otherwise a dead or empty member would count as the last one that was in sync.
         """
         others = {node_id for node_id, each in state.members.items() if each.may_be_primary} - {self._group.raft.node_id}
-        is_early = self._is_cut_off or self._clock.seconds() < self._suspicions_count_from + SUSPICION_REPORT_SECONDS
-        return bool(others) and not (is_early and others & self.suspects)
+        if any(each.node_id in others and each.boot > state.members[each.node_id].boot for each in self._linked_members()):
+            return False
+        absent = self.suspects.union(self._closed_ports())
+        # A proposal from a time without a majority may be committed first after it.
+        lacks_majority = self._is_cut_off or 2 * len(absent.intersection(state.voters)) >= len(state.voters)
+        is_early = lacks_majority or self._clock.seconds() < self._suspicions_count_from + SUSPICION_REPORT_SECONDS
+        return bool(others) and not (is_early and others & absent)
 
     def _fence_confirmation(self) -> ConfirmFence | None:
         """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones.
@@ -458,7 +463,9 @@ class Reconciler:
 
     def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:
         data = self._data
-        running = [(known.node_id, known.boot), *((each.node_id, each.boot) for each in self._linked_members())]
+        # The link over which a member has joined has no Hello that describes it.
+        boots = {node_id: each.boot for node_id, each in state.members.items() if self._is_linked(node_id)}
+        running = list((boots | {each.node_id: each.boot for each in self._linked_members()}).items())
         # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
         unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
         report = MemberLevel(known.node_id, known.boot, True, data.has_log(), data.data_since(), unconfirmed, state.ring_version)

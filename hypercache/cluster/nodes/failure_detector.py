@@ -108,11 +108,11 @@ class FailureDetector:
             arrivals.sampled = now
         arrivals.last, arrivals.has_arrived = now, True
 
-    def discount_stall(self, seconds: float) -> None:
-        """Discount a period during which this node itself was stalled."""
+    def discount_stall(self, seconds: float, now: float = math.inf) -> None:
+        """Discount a period before ``now`` during which this node itself was stalled. Traffic may have arrived since."""
         for arrivals in self._nodes.values():
-            arrivals.last += seconds
-            arrivals.sampled += seconds
+            arrivals.last = min(arrivals.last + seconds, now)
+            arrivals.sampled = min(arrivals.sampled + seconds, now)
 
     def phi(self, node: int, now: float) -> float:
         """Return a node's phi; 0 if it is not monitored."""

@@ -1,0 +1,109 @@
+"""The state that a node has from a time without a majority does no harm afterwards."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from hypercache.cluster_state.commands import MemberLevel
+from hypercache.routing.scatter_gather import ScatterGather
+from tests.harness.simulated import KEYS, SimulatedCluster
+from tests.replication.copies.test_clusters import cut_off, settle
+
+pytestmark = pytest.mark.medium
+
+
+def with_quorum_store(*settings):
+    cluster = SimulatedCluster(3, *settings)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "safe", "LEVEL", "quorum") == b"OK"
+    cluster.run(1.0)
+    cluster.fill("safe")
+    return cluster
+
+
+def test_a_node_gets_in_sync_if_the_last_quorum_store_was_dropped_while_it_was_cut_off():
+    cluster = with_quorum_store()
+    cut_off(cluster, 3)
+    cluster.wait(lambda: not cluster.node(3).sharding.is_fit())
+    assert cluster.ask(1, "HYPERCACHE.STORE", "DROP", "safe") == b"OK"
+    # It applies the drop before it checks its links again.
+    with patch.object(cluster.node(3).sharding.quorum, "_reach", lambda: (False, True)):
+        settle(cluster)
+    assert cluster.is_ready(3)
+
+
+@pytest.mark.parametrize("outbox", [1, 100_000])
+@pytest.mark.parametrize("command", [("DEL",), ("SET", "new")], ids=["lost tombstone", "lost acknowledgement"])
+def test_a_pending_quorum_write_ends_when_the_replicas_respond_again(outbox, command):
+    cluster = with_quorum_store(f"replication.outbox={outbox}")
+    primary = cluster.node(1).sharding.quorum.stores["safe"].primary
+    keys, request = [b"{%b}%d" % (cluster.key_of(1), each) for each in range(3)], primary.request
+    for key in keys:
+        assert cluster.client(1, "safe").ask("SET", key, "old") == b"OK"
+
+    def fail(node_id, message, sink):
+        return command[0] == "SET" and request(node_id, message, lambda _: sink(None))
+
+    for number in (2, 3):
+        primary.feed_to(number).refused = True
+    with patch.object(primary, "request", fail):
+        for key in keys:
+            cluster.client(1, "safe").send(command[0], key, *command[1:])
+            cluster.run(0.3)
+        while primary.store._tombstones.drop_some():
+            pass
+        assert primary.pending.count
+    cluster.run(1.0)
+    assert cluster.client(1, "safe").ask("MGET", *keys) == [b"new" if command[1:] else None] * 3
+
+
+@pytest.mark.parametrize("fault", ["none", "restart", "closed ports", "silence"])
+def test_a_node_does_not_step_down_for_members_whose_failure_is_not_recorded(fault):
+    cluster = SimulatedCluster(3)
+    reconciler, state = cluster.node(1).control._reconciler, cluster.state
+    if fault == "restart":
+        cluster.kill(3)
+        cluster.start(3)
+        cluster.wait(lambda: cluster.node(1).sharding.links.link_to(3) and cluster.state.members[3].boot == 2)
+    elif fault == "closed ports":
+        reconciler._closed_ports = lambda: (2, 3)
+    elif fault == "silence":
+        reconciler.suspects = frozenset((2, 3))
+    reconciler.is_fit = bool
+    assert reconciler._own_update(state) == (MemberLevel(1, 1, level=False) if fault == "none" else None)
+
+
+@pytest.mark.parametrize("store", ["default", "safe"])
+def test_a_flush_that_has_begun_is_not_reported_as_refused(store):
+    cluster = with_quorum_store("cluster.sharding=on", "cluster.forward_timeout=0.5")
+    cluster.fill()
+    gather = ScatterGather._gather
+
+    def refuse_at_the_last_node(self, session, task, nodes, entry, request, callback, failed):
+        if 3 in nodes and not entry.name.endswith("|clock"):
+            failed(b"-CLUSTERDOWN not now\r\n")
+        else:
+            gather(self, session, task, nodes, entry, request, callback, failed)
+
+    client = cluster.client(1, store)
+    with patch.object(ScatterGather, "_gather", refuse_at_the_last_node):
+        replies = client.send("FLUSHDB")
+        cluster.wait(lambda: replies or client.is_closed)
+    assert (client.is_closed, cluster.node(1).keyspace.stores[store].peek(KEYS[0].encode())) == (True, None)
+
+
+def test_no_loss_is_reported_while_a_replica_in_sync_is_still_on_the_link_over_which_it_has_joined():
+    cluster = SimulatedCluster(3)
+    cluster.fill()
+    cluster.pause(1)
+    cluster.wait(lambda: not cluster.state.members[1].is_alive)
+    reconciler = cluster.node(1).control._reconciler
+    reconciler._linked_members = tuple
+    with patch.object(reconciler, "is_in_sync", bool):
+        cluster.resume(1)
+        cluster.wait(lambda: cluster.state.members[1].is_alive)
+        cluster.kill(2)
+        cluster.wait(lambda: not cluster.state.members[2].is_alive)
+    settle(cluster)
+    assert cluster.state.awaited_copies == ()
