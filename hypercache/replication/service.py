@@ -155,7 +155,7 @@ class Replication:
             self.inbound,
             clock=clock,
             boot_of=boot_of,
-            has_branch=lambda: self.copies.has_branch() and not self.copies.replaces_one_way,
+            has_branch=lambda: self.copies.has_branch(),
             branches=lambda store: self.copies.branches_of(store),
             has_histories=lambda: self.copies.is_enabled,
             is_awaited=lambda node_id: self.groups.succeeds(node_id),
@@ -208,7 +208,7 @@ class Replication:
         self.non_members.watch(lambda: not self.copies.is_settled, self.copies.on_foreign_change)
         self.dropped_stores = DroppedStores(self.replicator, self.inbound, state)
         self.branches = BranchWatch(self.copies, self.replicator, state)
-        self._relay = Relay(self.anti_entropy, self._clock)
+        self._relay = Relay(self.anti_entropy, self.copies, self._clock)
         self.gate: CopyGate = CopyGate(
             self._keyspace,
             self.replicator,

@@ -50,7 +50,7 @@ class Copies:
         stores: the copies by store, or under `OTHER_STORES`. It is empty until the cluster has recorded this boot at level 6.
         is_settled: whether this node is in sync, and all its copies are attached; always true below the feature level.
         began_empty: whether this boot has started without any data or history.
-        changed: called after the copies or the ring have changed.
+        changed: called after the copies, the ring or the result of `must_step_down` have changed.
         elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
             which no reachable copy had any history.
         unclean: called with a store and slots whose transactions may be torn, after an election or a merge was logged.
@@ -82,6 +82,7 @@ class Copies:
         self._state = state
         self._boot = boot
         self._level = level
+        self._is_former_self: Callable[[], bool] = bool
         self._files: CopyFiles | None = None
         self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
         self._has_queue = self._has_run_without = self._has_served_alone = False
@@ -107,6 +108,10 @@ class Copies:
         self._files, self._has_queue = files, has_queue
         keyspace = self._anti_entropy.keyspace
         self._unknown = {store.name: store.nonempty_slots() for store in (keyspace.undefined | keyspace.stores).values()}
+
+    def ignore_while(self, is_former_self: Callable[[], bool]) -> None:
+        """Ignore the replayed states in which an earlier node with this id and boot number was in sync. Its data is gone."""
+        self._is_former_self = is_former_self
 
     # Queries
 
@@ -171,7 +176,7 @@ class Copies:
     def must_step_down(self) -> bool:
         """Return True if this node has a branch that it cannot compare while it is in sync."""
         is_current = self._ring.view is self._ring.committed and not self._failover.pending
-        return is_current and any(_blocked(each) or each.former_branches for each in self.stores.values())
+        return is_current and any(self._blocked(name) or each.former_branches for name, each in self.stores.items())
 
     def unmet(self, group: str) -> int | None:
         """Return the slots that the stores of a sync group must compare with their primaries; None below the feature level."""
@@ -244,18 +249,20 @@ class Copies:
             before = Placement(view, name, each.placement.count)
             # It also ends the handovers that were waiting for that node.
             slots = before.served_by(node_id) | each.pending.get(node_id, 0) & before.view.shared_with(node_id, before.count)
-            agreed = slots & ~self._unsupplied(node_id, name) & ~_blocked(each) if is_agreed else 0
-            each.update(slots ^ agreed, Copy.detached)
-            # The failed node's last changes may have reached a branch after its own.
-            self._log_unclean(name, each, agreed & each.placement.owned & each.with_role(Role.BRANCH))
-            each.failed_over(node_id, agreed, agreed & ~self._in_failover(name, each), self._agreed)
+            if is_agreed:
+                each.failed_over(node_id, slots, slots & ~self._in_failover(name, each), self._agreed)
+            else:
+                each.update(slots, Copy.diverged)
         self.refresh()
 
-    def _unsupplied(self, node_id: int, name: str) -> int:
-        """Return the slots in which another replica may have writes of a failed node that it could not pass on."""
-        failed = self._failover.failed.get(node_id)
-        reports = [report for peer, report in self.reports.by_node.items() if failed is not None and peer in failed.ahead]
-        return reduce(or_, (slots for each in reports for _, slots in each.copies.select(name, _is_branch)), 0)
+    def _blocked(self, name: str) -> int:
+        """Return the branches that this node must not serve as their primary, because a replica in sync has a better copy."""
+        copies, found = self.stores[name], 0
+        for node_id in self._committed.live - {self._committed.own_id} if copies.own_branches else ():
+            if not self._failover.has_stepped_back(node_id):
+                report = self.reports.by_node.get(node_id)
+                found |= copies.yielding_to(node_id, SlotCopies() if report is None else report.copies.of(name))
+        return found
 
     def _on_handed_over(self, handover: Handover, node_id: int, slots: int) -> None:
         for name, each in self.stores.items():
@@ -296,7 +303,7 @@ class Copies:
         try:
             while self._is_due:
                 self._is_due = False
-                if self.stores or self._begin():
+                if not self._is_former_self() and (self.stores or self._begin()):
                     self._follow_ring()
                     self._serve()
                     self._publish(is_urgent=is_urgent)
@@ -368,19 +375,25 @@ class Copies:
             for name, each in self.stores.items():
                 self._invalidate(each.ring_changed(self._placement(name)))
                 each.forget(ALL_SLOTS ^ reduce(or_, map(self._anti_entropy.slots_of, self.names_of(name)), 0))
+        for each in self.stores.values():
+            each.update(each.own_branches, Copy.nominated)
 
     def _serve(self) -> None:
         """Serve the slots whose handover or failover has ended. A node that is cut off waits for neither."""
-        if self._ring.view is not self._ring.committed:
+        if self._ring.view is not self._ring.committed or not self._groups.is_current:
             return
         for name, each in self.stores.items():
             if each.unserved:
+                if not self._failing and (branches := each.own_branches & ~self._blocked(name)):
+                    # The old primary's last changes may have reached a branch after its own.
+                    self._log_unclean(name, each, branches)
+                    each.adopt(branches)
                 self._check_old_primaries(name, each)
                 self._excuse(name)
         for name, each in self.stores.items():
             awaited = self._groups.of(name).handover.awaited
             slots = 0 if awaited and each.placement.view.unsharded else without(each.unserved, awaited)
-            if slots and (slots := slots & ~_blocked(each) & ~self._in_failover(name, each)):
+            if slots and (slots := slots & ~each.own_branches & ~self._in_failover(name, each)):
                 self._log_election(name, each, *each.serve(slots))
             if not each.unserved:
                 self._logged.discard(name)
@@ -392,10 +405,16 @@ class Copies:
     def _check_old_primaries(self, name: str, copies: StoreCopies) -> None:
         for node_id in copies.pending.keys() - self._failing.keys():
             report = self.reports.by_node.get(node_id)
+            if self._is_failover_due(node_id):
+                continue
             if node_id not in self._committed.live and self._failover.has_restarted(node_id):
                 copies.give_up_on(node_id, None)
             elif report is not None and not report.is_settled:
                 copies.give_up_on(node_id, report.copies.of(name))
+
+    def _is_failover_due(self, node_id: int) -> bool:
+        """Return True if an old primary has restarted, and its failover begins when the cluster has recorded that."""
+        return node_id in self.step_downs and self._failover.can_replace(node_id) and self._failover.has_restarted(node_id)
 
     def _excuse(self, group: str) -> None:
         """Stop waiting for the members whose copies have nothing that counts."""
@@ -404,7 +423,7 @@ class Copies:
             report, slots = reports.get(node_id), awaited
             if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
                 continue
-            if node_id in self.step_downs and handover.needs_response(node_id):
+            if self._is_failover_due(node_id) or (node_id in self.step_downs and handover.needs_response(node_id)):
                 continue
             for name, each in self._of_group(group):
                 others = [other.copies.of(name) for other in self.reports.reachable()]
@@ -433,7 +452,7 @@ class Copies:
 
     def _publish(self, *, is_urgent: bool) -> None:
         committed = self._committed
-        current = (committed, self._ring.view, *(each.table for each in self.stores.values()))
+        current = (committed, self._ring.view, self.must_step_down(), *(each.table for each in self.stores.values()))
         if current == self._published:
             return
         self._published, self._encoded = current, b""
@@ -456,9 +475,3 @@ def _is_primary(copy: Copy) -> bool:
 
 def _is_branch(copy: Copy) -> bool:
     return copy.role is Role.BRANCH
-
-
-def _blocked(copies: StoreCopies) -> int:
-    """Return the branches that this node must not serve although it is their primary, because a replica in sync has the slot."""
-    slots = copies.with_role(Role.BRANCH) & copies.placement.owned
-    return slots and slots & copies.placement.backed_up()

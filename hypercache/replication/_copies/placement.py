@@ -53,6 +53,6 @@ class Placement:
         """Return the slots that had another primary in an earlier placement of the store."""
         return moved_slots(before.view, self.view, self.count)
 
-    def backed_up(self) -> int:
-        """Return the slots of which another replica is in sync."""
-        return Holders(self.view.table, self.count).held_by(self.view.live - {self.view.own_id})
+    def held_by(self, *nodes: int) -> int:
+        """Return the slots of which one of some nodes is a current replica."""
+        return Holders(self.view.table, self.count).held_by(set(nodes))

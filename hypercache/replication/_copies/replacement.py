@@ -1,6 +1,6 @@
 """The replaced node's side of a comparison with a primary (docs/internals/copies.md).
 
-It offers its own writes. It then asks for the other keys that the primary does not have in its version, as if it lacked them, and
+It offers its own writes. It then pulls the other keys that the primary does not have in its version, as if it lacked them, and
 keeps each until the primary's version has arrived or there is none.
 """
 
@@ -49,6 +49,7 @@ class _Overwrite(msgspec.Struct, eq=False):
     node_id: int
     store: Store
     stamps: dict[bytes, int]  # the local versions of the keys that have not arrived
+    arrived: list[bytes] = []  # the keys that were dropped for an older version
     has_missed: bool = False  # whether a record could not replace its key
 
 
@@ -109,7 +110,7 @@ class Replacement:
         taken: list[bytes] = []
         while writes or discarded:
             some, writes = writes[:ANTI_ENTROPY_SLICE_COUNT], writes[ANTI_ENTROPY_SLICE_COUNT:]
-            response = await self._ask(node_id, Offer(discarded, store.name, b"", tuple(some)), OfferResponse)
+            response = await self._request(node_id, Offer(discarded, store.name, b"", tuple(some)), OfferResponse)
             taken += [each.key for each, is_wanted in zip(some, response.wanted, strict=False) if is_wanted]
             discarded = 0
         if taken:
@@ -117,7 +118,7 @@ class Replacement:
         for key in taken:
             del stamps[key]
         if at_once:
-            self._drop_early(node_id, store, stamps)
+            self._mark_incomplete(store, self._drop(node_id, store, stamps))
         else:
             # Also without keys: the response follows the replication of the offered writes.
             await self._overwrite(_Overwrite(node_id, store, stamps), slots)
@@ -152,13 +153,16 @@ class Replacement:
         known = tuple(each for each in known_records(store, slots) if each.key_hash not in omitted)
         self._overwrites.append(overwrite)
         try:
-            response = await self._ask(
-                node_id, slot_pull(store.name, slots, known, self._replicator.link_to(node_id)), SlotPullResponse
-            )
+            pull = slot_pull(store.name, slots, known, self._replicator.link_to(node_id))
+            response = await self._request(node_id, pull, SlotPullResponse)
+            if response.status != Status.SUCCESS or overwrite.has_missed:
+                raise _InterruptedError("some records of the primary have not arrived")
+        except HyperCacheError:
+            # A record may have been refused after its key was dropped.
+            self._mark_incomplete(store, flags_of(slot_of(key) for key in overwrite.arrived if not store.last_stamp(key)))
+            raise
         finally:
             self._overwrites.remove(overwrite)
-        if response.status != Status.SUCCESS or overwrite.has_missed:
-            raise _InterruptedError("some records of the primary have not arrived")
         self._drop(node_id, store, overwrite.stamps)
 
     def make_way(self, node_id: int, name: str, versions: Sequence[tuple[bytes, int]]) -> None:
@@ -168,21 +172,22 @@ class Replacement:
                 later = {key: own for key, stamp in versions if (own := each.stamps.pop(key, 0)) > stamp}
                 try:
                     self._drop(node_id, each.store, later)
+                    each.arrived += later
                 except _InterruptedError:
                     each.has_missed = True
 
     def _drop(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> int:
-        """Drop the keys that still have these stamps, and return their slots."""
-        keys = [key for key, stamp in stamps.items() if store.last_stamp(key) == stamp]
+        """Drop the keys that still have these stamps, and return their slots. A key that has expired since is still in the log."""
+        keys = [key for key, stamp in stamps.items() if store.last_stamp(key) in (stamp, 0)]
         slots = flags_of(map(slot_of, keys))
         if keys:
             self._require_replaced(node_id, store, slots)
             self._changes.forget_keys(store, keys)
         return slots
 
-    def _drop_early(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> None:
-        """Drop keys before the primary's versions have arrived."""
-        if slots := self._drop(node_id, store, stamps):
+    def _mark_incomplete(self, store: Store, slots: int) -> None:
+        """Record that keys of some slots were dropped before the primary's versions have arrived."""
+        if slots:
             self._first_drops.setdefault(store.name, store.stamp)
             for job in self._jobs_of(store):
                 job.pull_again(store.name, slots)
@@ -206,7 +211,7 @@ class Replacement:
 
     async def _check_floor(self, node_id: int, store: Store) -> None:
         offered = store.floor
-        response = await self._ask(node_id, Offer(0, store.name, offered.to_bytes(16), ()), OfferResponse)
+        response = await self._request(node_id, Offer(0, store.name, offered.to_bytes(16), ()), OfferResponse)
         floor = int.from_bytes(response.floor)
         if floor >= offered:
             self._confirmed_floors.add((node_id, store.name))
@@ -253,7 +258,7 @@ class Replacement:
         if not is_current or slots & ~self.replaced_slots(node_id, store.name):
             raise _InterruptedError("the copies have changed")
 
-    async def _ask(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:
+    async def _request(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:
         link, answered = self._replicator.link_to(node_id), Deferred[list[Any]]()
         if link is None or self._replicator.withholds(node_id):
             raise LinkLostError(f"node {node_id} is away")

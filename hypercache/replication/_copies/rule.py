@@ -64,6 +64,10 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         """Return True if another copy has been the primary's, and no failover has ended its writes."""
         return bool(other.served) and other.served not in self.closed
 
+    def yields_to(self, other: Copy) -> bool:
+        """Return True if a branch must not be served while the node of another copy is in sync."""
+        return other.role is not Role.BRANCH or self.accepts_writes_of(other)
+
     def awaits(self, other: Copy, known: Iterable[Copy]) -> bool:
         """Return True if this copy needs another one's writes before it serves. ``known`` are all copies that it can reach."""
         if self.role is Role.FOLLOWER:
@@ -84,12 +88,15 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
 
     def told_by(self, primary: Copy) -> Copy:
         """Return it after a report of a primary. A follower may have writes that a primary lacks after its election."""
-        has_diverged = self.role is Role.FOLLOWER and not primary.history.includes(self.open.until(primary.served))
-        return (self.detached() if has_diverged else self).written_in(primary.served)
+        has_diverged = self.role is not Role.PRIMARY and not primary.history.includes(self.open.until(primary.served))
+        return (self.diverged() if has_diverged else self).written_in(primary.served)
 
     def agreed(self, epoch: int) -> Copy:
         """Return it after the replicas have agreed on the last write of a primary whose last epoch this was."""
         closed = (self.closed | self.open.until(epoch)).trimmed()
+        if self.role is Role.BRANCH:
+            # Its own writes are in those epochs too.
+            return replace(self, closed=closed)
         return replace(self, open=self.open.after(epoch), closed=closed) if self.is_attached else self
 
     def promoted(self, epoch: int) -> Copy:
@@ -114,9 +121,17 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
             return replace(self, served=0)
         return replace(self, role=Role.BRANCH) if self.role is Role.FOLLOWER else self
 
+    def nominated(self) -> Copy:
+        """Return a branch whose node has become the primary. Its successor must not take it for the last copy that has served."""
+        return replace(self, served=0)
+
     def abandoned(self) -> Copy:
-        """Return a branch after its node has lost the slot, and has ceased to be in sync."""
+        """Return a branch once it can no longer take the place of a follower."""
         return replace(self, role=Role.DETACHED, served=0)
+
+    def diverged(self) -> Copy:
+        """Return it after the slot has lost its agreed history."""
+        return self.abandoned() if self.role is Role.BRANCH else self.detached()
 
     def following(self, primary: Copy, epoch: int) -> Copy:
         """Return it after it has become equal to the primary's copy, and the replicas in sync have what was merged from it."""

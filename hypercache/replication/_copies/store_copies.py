@@ -47,6 +47,12 @@ class StoreCopies:
         return without(self.placement.owned, self.with_role(Role.PRIMARY))
 
     @property
+    def own_branches(self) -> int:
+        """The branches whose committed primary is this node, if it is in sync. It must adopt them or step down."""
+        view = self.placement.view
+        return self.with_role(Role.BRANCH) & self.placement.owned if view.own_id in view.live else 0
+
+    @property
     def former_branches(self) -> int:
         """The branches of slots that this node no longer holds. It compares them only while it is not in sync."""
         return without(self.with_role(Role.BRANCH), self.placement.held)
@@ -58,6 +64,13 @@ class StoreCopies:
             for own, slots in self.table.among(served if primary.role is Role.PRIMARY else 0):
                 if primary.replaces(own) and not (own.is_attached and view.own_id in view.live):
                     found |= slots
+        return found
+
+    def yielding_to(self, node_id: int, theirs: SlotCopies) -> int:
+        """Return those of `own_branches` of which a member in sync with these copies has a better one."""
+        found = 0
+        for other, shared in theirs.among(self.own_branches & self.placement.held_by(node_id)):
+            found |= shared & self.table.where(partial(Copy.yields_to, other=other))
         return found
 
     def begin_in_sync(self) -> None:
@@ -110,10 +123,11 @@ class StoreCopies:
     def failed_over(self, node_id: int, slots: int, closable: int, epoch: int) -> None:
         """Record the agreement on a failed primary's last write in its slots, and close the epochs up to one in ``closable``."""
         self.settle(node_id, slots)
-        version = self.placement.view.version
-        # A branch is in sync after a failover only if no other replica has taken part.
-        self.update(slots & self.placement.owned, lambda copy: copy.following(copy, version) if copy.role is Role.BRANCH else copy)
         self.update(closable, lambda copy: copy.agreed(epoch))
+
+    def adopt(self, slots: int) -> None:
+        """Let some of `own_branches` take the place of followers, because no replica in sync has a better copy."""
+        self.update(slots, lambda copy: copy.following(copy, self.placement.view.version))
 
     def serve(self, slots: int) -> tuple[int, int]:
         """Begin to serve some slots. Return those that lack an agreed history, and those of them that have none at all."""

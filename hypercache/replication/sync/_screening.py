@@ -113,7 +113,7 @@ class IndependentKeys:
 
 
 def discard(replicator: RingReplicator, store: Store, stale: Mapping[bytes, int], is_primary: Callable[[bytes], bool]) -> int:
-    """Write this node's versions of some keys again, with stamps later than their ``stale`` ones. Return how many were written.
+    """Write this node's versions of some keys again, with stamps later than their ``stale`` ones. Return how many have one now.
 
     The new versions replace the stale ones in every memory and on every disk. Keys that only the storage tier may have are loaded
     first, and written afterwards if ``is_primary`` still holds for them.
@@ -125,7 +125,8 @@ def discard(replicator: RingReplicator, store: Store, stale: Mapping[bytes, int]
             store.supersede(key, stale[key])
         if due:
             replicator.poke()
-        return len(due)
+        # At their limit, the new tombstones displace each other.
+        return sum(not store.is_later(key, stale[key]) for key in due)
 
     def on_loaded(is_loaded: bool) -> None:
         if is_loaded:

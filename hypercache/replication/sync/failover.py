@@ -30,7 +30,7 @@ from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
 
@@ -73,16 +73,17 @@ class FailedNode(msgspec.Struct, eq=False):
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
     begun: bytes = b""  # as in the last unit
-    ahead: set[int] = set()  # the replicas that had units which this node lacked
+    unanswered: set[int] = set()  # the replicas that have not got this node's response yet
 
 
 class Failover:
     """Runs a failover for each member that fails while this node is in sync.
 
-    ``branches`` returns the slots of a store in which this node has writes of its own although it is not their primary. It passes
-    no key of them on. ``has_branch`` returns whether they make the whole node count as torn, as they do at feature level 6, unless
-    it is the only replica with a position. ``has_histories`` returns whether the cluster has that level or a later one, and
-    ``is_awaited`` whether a handover waits for a member.
+    Args:
+        has_branch: returns whether this node has writes of its own in slots whose primary it is not.
+        branches: returns those slots of a store. Their keys cannot be sent to a replica, so one that lacks them is behind.
+        has_histories: returns whether the cluster has feature level 6 or a later one.
+        is_awaited: returns whether a handover waits for a member.
 
     Attributes:
         failed: the members that have failed, by node id.
@@ -104,7 +105,7 @@ class Failover:
         has_branch: Callable[[], bool] = bool,
         has_histories: Callable[[], bool] = bool,
         is_awaited: Callable[[int], bool] = lambda node_id: False,
-        branches: Callable[[str], int] = lambda store: 0,
+        branches: Callable[[str], int] = lambda store: ALL_SLOTS,
     ) -> None:
         self._branches = branches
         self._has_branch = has_branch
@@ -141,6 +142,11 @@ class Failover:
     def is_behind(self) -> bool:
         """Whether this node must be marked as not in sync, so that another replica is promoted."""
         return any(failed.outcome is Outcome.BEHIND for failed in self.failed.values())
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a replica that lacks units waits for this node. It would go on without them if this node stepped down."""
+        return any(failed.unanswered & (failed.supplied | failed.lagging) for failed in self.failed.values())
 
     def outcome_of(self, node_id: int, version: int) -> Outcome:
         """Return the outcome for a member that has been out of sync since a ring version. It is UNKNOWN without a failover."""
@@ -179,6 +185,7 @@ class Failover:
         for node_id, failed in list(self.failed.items()):
             failed.lagging -= after.live - before.live
             failed.awaited &= after.live
+            failed.unanswered &= after.live
             if node_id in after.live or own not in after.live:
                 self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
                 self._inbound.restart_range(node_id)
@@ -188,14 +195,14 @@ class Failover:
                 self._decide(failed)
         self._stepped_down = {node_id: view for node_id, view in self._stepped_down.items() if node_id not in after.live}
         if own in before.live and own in after.live:
-            for node_id in filter(self._is_awaited, sorted(self._stepped_down.keys() - after.syncing)):
-                self._begin(node_id, self._stepped_down.pop(node_id))
             # A member without a stream runs an older release.
-            for node_id in sorted((before.live - after.live) & self._inbound.by_node.keys()):
-                if node_id not in after.syncing or self.has_restarted(node_id):
-                    self._begin(node_id, before)
+            left = dict.fromkeys((before.live - after.live) & self._inbound.by_node.keys(), before)
+            for node_id, view in sorted((self._stepped_down | left).items()):
+                has_failed = node_id not in after.syncing or self.has_restarted(node_id)
+                if has_failed and (node_id in left or self._is_awaited(node_id)):
+                    self._begin(node_id, view)
                 elif self._has_histories():
-                    self._stepped_down[node_id] = before
+                    self._stepped_down[node_id] = view
             for node_id in (after.live - before.live) & self._inbound.by_node.keys():
                 if not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
                     self._inbound.by_node[node_id].rejoined()
@@ -204,9 +211,13 @@ class Failover:
             for stream in self._inbound.by_node.values():
                 stream.forget_received()
 
+    def can_replace(self, node_id: int) -> bool:
+        """Return True if a member has stepped down, and gets a failover unless it completes its handovers."""
+        return node_id in self._stepped_down
+
     def replace(self, node_id: int) -> bool:
         """Begin the failover of a member that has stepped down. Return False if there is no such member."""
-        view = self._stepped_down.pop(node_id, None)
+        view = self._stepped_down.get(node_id)
         if view is not None:
             self._begin(node_id, view)
             self.begun(node_id)
@@ -216,8 +227,10 @@ class Failover:
         stream, after = self._inbound.by_node[node_id], self._committed
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog(), begun=stream.begun)
         self.failed[node_id] = failed
+        self._stepped_down.pop(node_id, None)
         self._inbound.torn_changes += 1
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
+        failed.unanswered = set(failed.awaited)
         failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._warn_of_delay, failed)
         for peer in sorted(failed.awaited):
             self._request(failed, peer)
@@ -232,13 +245,12 @@ class Failover:
         if failed.awaited or failed.outcome is not Outcome.PENDING:
             return
         intact = [each for each in failed.responses if not each.torn]
-        is_torn = failed.torn or (self._has_branch() and any(each.position for each in failed.responses))
         # A torn replica that is ahead of these has confirmed writes that they lack.
-        latest = max([each.position for each in intact] + [0 if is_torn else failed.position])
+        latest = max([each.position for each in intact] + [0 if failed.torn else failed.position])
         is_complete = all(each.position <= latest for each in failed.responses) and failed.position <= latest
-        if is_complete and not is_torn and all(each.supplied for each in intact):
+        if is_complete and not failed.torn and all(each.supplied for each in intact):
             self._finish(failed, Outcome.IN_SYNC)
-        elif intact and self._may_step_down() and (is_complete or not all(each.supplied or is_torn for each in intact)):
+        elif intact and self._may_step_down() and (is_complete or not all(each.supplied or failed.torn for each in intact)):
             _log.warn("this node lacks changes of failed node {id} that another replica has; it catches up", id=failed.node_id)
             failed.outcome = Outcome.BEHIND
             self._clock.callLater(0, self.on_behind)
@@ -282,7 +294,7 @@ class Failover:
             failed.awaited.remove(peer)
             self._decide(failed)
         else:
-            request = FailoverRequest(failed.node_id, failed.position, failed.torn or self._has_branch())
+            request = FailoverRequest(failed.node_id, failed.position, failed.torn)
             extension = Extension(more=More(view=self._committed.version))
             try:
                 link.ask(request, partial(self._on_response, failed, peer), timeout=FAILOVER_MAX_SECONDS, extension=extension)
@@ -298,13 +310,13 @@ class Failover:
         if not isinstance(response, FailoverResponse):
             self._retry(failed, peer)
             return
-        if not response.torn and 0 < response.position < failed.position:
-            # Do not wait for its request: it must have these keys before any change that this node makes as the new primary.
-            self._supply(failed, peer, response.position)
+        # Do not wait for its request: it must have these keys before any change that this node makes as the new primary.
+        lacks_units = not response.torn and 0 < response.position < failed.position
+        is_behind = response.torn or (lacks_units and not self._supply(failed, peer, response.position))
+        if is_behind and response.position and not failed.torn:
+            failed.lagging.add(peer)
         failed.awaited.remove(peer)
         failed.responses.append(response)
-        if response.position > failed.position:
-            failed.ahead.add(peer)
         self._decide(failed)
 
     # Responding
@@ -337,36 +349,46 @@ class Failover:
         return result
 
     def _response(self, failed: FailedNode, peer: int, *, supplied: bool) -> FailoverResponse:
-        is_torn = failed.torn or self._has_branch()
-        if not supplied and not is_torn:
+        failed.unanswered.discard(peer)
+        if not supplied and not failed.torn:
             failed.lagging.add(peer)
-        return FailoverResponse(failed.position, is_torn, supplied, failed.begun)
+        return FailoverResponse(failed.position, failed.torn, supplied, failed.begun)
 
     def _supply(self, failed: FailedNode, peer: int, position: int) -> bool:
-        """Queue the keys that a replica at ``position`` lacks. Returns False if they are no longer all known."""
+        """Queue the keys that a replica at ``position`` lacks. Returns False if this node no longer has them all."""
         replicator = self._replicator
         if not failed.backlog.covers(position) or replicator.link_to(peer) is None:
             return False
         feed = replicator.peers[peer].feed
         if peer not in failed.supplied:
+            keys = self._held_by(peer, failed.backlog.keys_after(position))
+            if any((slots := self._branches_of(name)) and slots & flags_of(map(slot_of, keys[name])) for name in keys):
+                return False
             failed.supplied.add(peer)
-            self._queue(peer, failed.backlog.keys_after(position))
+            self._queue(peer, keys)
         feed.prompt()
         replicator.poke()
         return True
 
-    def _queue(self, peer: int, keys_by_store: Mapping[str, Collection[bytes]]) -> None:
-        """Queue the floors for a replica, and those of some keys that it holds."""
-        replicator = self._replicator
-        replicator.send_floors(peer, with_all_keys=True)
+    def _branches_of(self, store: str) -> int:
+        return self._branches(store) if self._has_branch() else 0
+
+    def _held_by(self, peer: int, keys_by_store: Mapping[str, Collection[bytes]]) -> dict[str, list[bytes]]:
+        """Return those of some keys that a replica holds."""
+        replicator, found = self._replicator, {}
         for name, keys in keys_by_store.items():
             store = self._keyspace.stores.get(name)
             if store is not None:
                 view, count = replicator.ring.view.of(name), replicator.replicas_of(store)
-                is_branch = self._branches(name).to_bytes(SLOTS)
-                shared = [key for key in keys if peer in view.targets(slot := slot_of(key), count) and not is_branch[slot]]
-                replicator.peers[peer].feed.outbox.add_copies(name, sorted(shared))
-                self.supplied_keys += len(shared)
+                found[name] = sorted(key for key in keys if peer in view.targets(slot_of(key), count))
+        return found
+
+    def _queue(self, peer: int, keys_by_store: Mapping[str, Collection[bytes]]) -> None:
+        """Queue the floors and some keys for a replica."""
+        self._replicator.send_floors(peer, with_all_keys=True)
+        for name, keys in keys_by_store.items():
+            self._replicator.peers[peer].feed.outbox.add_copies(name, keys)
+            self.supplied_keys += len(keys)
 
     # Handovers
 
@@ -389,11 +411,12 @@ class Failover:
             else:
                 replicator.peers[peer].feed.on_overflow()
         if backlog is not None and covered:
-            flags, found = slots.to_bytes(SLOTS), backlog.keys_after(min(covered))
-            keys = {name: [key for key in found[name] if flags[slot_of(key)]] for name in found if name in stores}
+            found = backlog.keys_after(min(covered))
+            flags = {name: (slots & ~self._branches_of(name)).to_bytes(SLOTS) for name in found if name in stores}
+            keys = {name: [key for key in found[name] if flags[name][slot_of(key)]] for name in flags}
             # All replicas get the keys, so that the backlog of the next primary has them too.
             for peer in replicas:
-                self._queue(peer, keys)
+                self._queue(peer, self._held_by(peer, keys))
         replicator.poke()
 
 

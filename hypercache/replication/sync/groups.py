@@ -108,6 +108,7 @@ class SyncGroups:
         self._failover = failover
         self._has_failed = has_failed
         self._clock = clock
+        self._view = ring.view  # the last one that all groups have applied
         self._started = False
         self._holding_unsharded = False
         self._rings: dict[str, StoreRing] = {}
@@ -117,7 +118,7 @@ class SyncGroups:
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
         ring.changed.subscribe(self._ring_changed)
         shared = StoreRing(ring, "", ring.view)
-        ring.changed.subscribe(lambda old, new: shared.update())
+        ring.changed.subscribe(lambda old, new: self._end_ring_change(shared))
         self.sharded = self._new_group(shared, None)
         failover.finished.append(self._failed_over)
 
@@ -143,6 +144,11 @@ class SyncGroups:
             group.catch_up.stop()
 
     # Handover
+
+    @property
+    def is_current(self) -> bool:
+        """Whether all groups have applied the ring. Until then, a slot that has just moved here waits for no node."""
+        return self._view is self._ring.view
 
     def waiting_of(self, name: str) -> bytearray | None:
         """Return the slots of a store that this node does not serve yet (`Handover.waiting`)."""
@@ -323,6 +329,10 @@ class SyncGroups:
         for name in added if self._started else ():
             self._separate[name].catch_up.start()
         self._update_holds()
+
+    def _end_ring_change(self, shared: StoreRing) -> None:
+        shared.update()
+        self._view = self._ring.view
 
     def _may_rejoin(self, name: str, old: View, new: View) -> bool:
         """Return True if a store is sharded again and its group has nothing left to do."""

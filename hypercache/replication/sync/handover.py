@@ -35,6 +35,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
+from hypercache.cluster_state._holders import Holders
 from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
@@ -124,7 +125,7 @@ class Handover:
         self._jobs: dict[int, SyncJob] = {}
         self._retries: dict[int, Any] = {}
         self._lagging: dict[int, dict[int, int]] = {}  # by old primary, `lagging_in` of its response
-        self._overdue: set[int] = set()  # the old primaries whose timer has expired while they responded
+        self._overdue: set[int] = set()  # the old primaries whose timer has expired
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
@@ -132,6 +133,8 @@ class Handover:
         # By old primary: the slots that this node has lost while they waited for it, and those for which a later one has named it.
         self._unfinished: dict[int, int] = {}
         self._named: dict[int, int] = {}
+        # By old primary: the slots that this node serves without it while it is cut off. They wait again afterwards.
+        self._suspended: dict[int, int] = {}
         ring.changed.subscribe(self._ring_changed)
 
     @property
@@ -142,7 +145,7 @@ class Handover:
     @property
     def is_stuck(self) -> bool:
         """Whether this node must step down, so that a replica with all writes serves the slots."""
-        return any(map(self._can_return_to, self._overdue))
+        return any(map(self._has_substitute, self._overdue))
 
     def by_source(self) -> dict[int, int]:
         """Return the slots that wait for each node."""
@@ -217,7 +220,7 @@ class Handover:
         owned, before = new.served_by((own,)), self._by_source
         gained = owned and owned & ~old.served_by((own,))
         self._reclaimed &= ~gained
-        added = old.by_primary(gained) if gained else {}
+        added = self._old_primaries(old, new, gained) if gained else {}
         if gained or own not in new.live:
             self._followed = _followed_primary(old) if new.unsharded and own in new.live else NO_NODE
         known = _unsynced_replicas(old)
@@ -229,6 +232,13 @@ class Handover:
             added[source] = (
                 added.get(source, 0) | owned & last.served_by((source,)) | gained & last.shared_with(source, last.table.length)
             )
+        if new is self._ring.committed:
+            suspended, self._suspended = self._suspended, {}
+            for source, slots in suspended.items():
+                added[source] = added.get(source, 0) | slots & owned
+        elif self._requests_lag():
+            for source in before.keys() - up:
+                self._suspended[source] = self._suspended.get(source, 0) | before[source] & ~self._reclaimed
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
         lost = {source: (self._unfinished.get(source, 0) | before.get(source, 0)) & ~owned for source in up}
@@ -239,6 +249,14 @@ class Handover:
         for source in sorted(sources):
             if added.get(source):
                 self._begin(source)
+
+    def _old_primaries(self, old: View, new: View, gained: int) -> dict[int, int]:
+        """Split slots by their old primary. A store with fewer replicas had another one if none of those was in sync."""
+        found, replicator, stores = old.by_primary(gained), self._anti_entropy.replicator, self._anti_entropy.keyspace.stores
+        for count in {replicator.replicas_of(stores[name]) for name in self._stores() if name in stores}:
+            for source in old.syncing.intersection(old.acting(count)):
+                found[source] = found.get(source, 0) | gained & old.served_by((source,), count) & new.has(count)
+        return found
 
     def _begin(self, source: int) -> None:
         """Send a HandoverRequest to an old primary."""
@@ -342,7 +360,7 @@ class Handover:
         return max(HANDOVER_MAX_SECONDS, _SUSPICIONS_COUNT * self._suspicion_seconds(source))
 
     def _time_out(self, source: int, pulled: int, records: int) -> None:
-        """Time out and serve without the old primary's data, unless it is busy or the job has made progress.
+        """End the wait for an old primary, unless it is busy or the job has made progress.
 
         ``pulled`` and ``records`` are the job's slots and the node's synced records when the timer started.
         """
@@ -357,29 +375,28 @@ class Handover:
         if job is not None and (job.pulled not in (0, pulled) or (job.is_pulling and self._anti_entropy.records != records)):
             self._start_timer(source, job.pulled)
             return
-        responds = link is not None and link.silence(self._clock.seconds()) < HANDOVER_MAX_SECONDS / 2
-        # A torn node tries once: without contact to the leader, it cannot step down.
-        is_torn = not self._failover.has_complete_units(source) and source not in self._overdue
-        if (responds or is_torn) and self._can_return_to(source):
-            _log.warn("this node cannot take over the slots of node {id}, which is in sync; it steps down", id=source)
-            self._overdue.add(source)
-            self._start_timer(source, pulled)
-            self.stuck()
-            return
         if source not in self._lagging and self.succeeds(source) and self._failover.replace(source):
             _log.warn("node {id} did not hand over its slots in time; they fail over", id=source)
             self._start_timer(source, pulled)
+            return
+        if self._has_substitute(source):
+            _log.warn("this node cannot take over the slots of node {id}; it steps down for a replica in sync", id=source)
+            self._overdue.add(source)
+            self._start_timer(source, pulled)
+            self.stuck()
             return
         del self._timeouts[source]
         count = self._settle(source, self._by_source.get(source, 0))
         self.given_up += count
         _log.warn("node {id} did not hand over {count} slots in time: serving them from local data", id=source, count=count)
 
-    def _can_return_to(self, source: int) -> bool:
-        """Return True if this node can step down, and an old primary is a replica in sync of a slot that waits for it."""
-        view = self._ring.view
-        are_in_sync = view is self._ring.committed and {view.own_id, source} <= view.live
-        return are_in_sync and bool(self._by_source.get(source, 0) & view.shared_with(source, view.table.length))
+    def _has_substitute(self, source: int) -> bool:
+        """Return True if this node can step down, and a slot that waits for an old primary has another replica in sync."""
+        view, slots = self._ring.view, self._by_source.get(source, 0) & ~self._reclaimed
+        if view is not self._ring.committed or view.own_id not in view.live:
+            return False
+        others = view.live - {view.own_id}
+        return bool(slots & Holders(view.table, view.table.length).held_by(others))
 
     def _complete(self, source: int, slots: int) -> int:
         """Like `_settle`, for slots of which this node has all writes of that node."""

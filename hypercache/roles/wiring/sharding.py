@@ -178,6 +178,7 @@ class ShardingWiring(DataPlane):
 
     def report_to(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
         """Subscribe the control plane to the events of the data plane, and serve the quorum stores on the cluster port."""
+        self.replication.copies.ignore_while(lambda: control.may_replay_former_self)
         self.handover.caught_up.subscribe(control.report_progress)
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.groups.stuck.subscribe(control.report_fitness)
@@ -310,7 +311,8 @@ class ShardingWiring(DataPlane):
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
         lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
-        return self.quorum.can_reach_majority() and not (lacks_writes or self._holds_branches)
+        yields_branches = self._holds_branches and not self.replication.failover.is_needed
+        return self.quorum.can_reach_majority() and not (lacks_writes or yields_branches)
 
     def sick_members(self) -> Collection[int]:
         """Return the members that have a sick disk."""

@@ -511,7 +511,8 @@ def test_a_node_that_cannot_complete_a_handover_steps_down(sharding):
 
 
 @pytest.mark.medium
-def test_torn_node_tries_to_step_down_before_it_takes_over_from_a_silent_primary(monkeypatch):
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_no_node_takes_over_from_a_silent_primary_that_is_in_sync(monkeypatch, is_torn):
     cluster = SimulatedCluster(3, "cluster.sharding=off", "cluster.relay=false")
     first = cluster.primary()
     cluster.stop(first, durable=True)
@@ -522,8 +523,11 @@ def test_torn_node_tries_to_step_down_before_it_takes_over_from_a_silent_primary
     cluster.wait(lambda: cluster.primary() == first)
     cluster.partition([second], [first], one_way=True)
     cluster.run(0.1)
-    cluster.node(first).sharding.replication.inbound.by_node[second].torn = True
+    cluster.node(first).sharding.replication.inbound.by_node[second].torn = is_torn
     cluster.run(4)
     assert (cluster.serving(), cluster.node(first).sharding.is_fit()) == ([], False)
-    # The silent node is the leader.
-    cluster.wait(lambda: cluster.serving() == [first], 4)
+    # The silent node is the leader, so the step-down is not committed.
+    cluster.run(4)
+    assert cluster.serving() == []
+    cluster.heal()
+    cluster.wait(lambda: cluster.serving() == [second], 8)

@@ -6,7 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.changes.apply import RETRY_LATER, Applier
 from hypercache.replication._copies.copies import Copies
+from hypercache.slots import slot_of
 from hypercache.store import Store
 from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.replication.copies.test_clusters import cut_off, settle, stat
@@ -237,8 +239,9 @@ def test_a_failover_during_a_handover_discards_the_writes_of_the_old_primary(fea
     assert values(cluster, tagged) == {b"confirmed"}
 
 
+@with_histories
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_branches_of_one_store_do_not_tear_another(is_killed):
+def test_branches_of_one_store_do_not_tear_another(feature_level, is_killed):
     bank = Bank("off")
     bank.set_sharding("on", "db1")
     for number in bank.replicas:
@@ -332,3 +335,43 @@ def test_a_new_deadline_does_not_make_an_unreplicated_value_later(is_deleted, ex
         for_each_key(cluster.client(3), "EXPIRE", seconds)
     settle(cluster)
     assert values(cluster) == {expected}
+
+
+@with_histories
+def test_a_node_that_has_lost_its_slots_returns_as_not_in_sync(feature_level):
+    bank = Bank("on", "raft.out_after=3")
+    fail_over(bank, bank.first)
+    bank.transfer(bank.second, 1, 2, 5)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.wait(lambda: not bank.state.in_ring(bank.first))
+    bank.heal()
+    bank.wait(lambda: bank.state.members[bank.first].is_alive, step=0.0005)
+    assert not bank.state.members[bank.first].may_be_primary
+    await_balances(bank, [100, 95, 105])
+
+
+def test_a_copy_is_incomplete_if_it_refuses_the_record_for_which_it_has_dropped_a_key():
+    cluster = sharded()
+    cluster.ask(1, "SET", "{t}", "kept")
+    fail_over(cluster, 3)
+    cluster.ask(3, "SET", "{t}", "stale")
+    with patch.object(Applier, "apply_records", lambda *_: RETRY_LATER):
+        cluster.heal()
+        cluster.wait(lambda: None in values(cluster, ["{t}"]))
+        cluster.run(0.1)
+        assert cluster.node(3).sharding.replication.copies.of("default").table.at(slot_of(b"t")).is_incomplete
+    settle(cluster)
+    assert values(cluster, ["{t}"]) == {b"kept"}
+
+
+@pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
+def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_discarded(feature_level, outbox):
+    bank, added = Bank("off", "replication.tombstones_max=2", f"replication.outbox={outbox}"), [f"{{t}}{each}" for each in range(8)]
+    client = bank.client(bank.first)
+    bank.partition([bank.first], [bank.second, bank.third])
+    for some in (added[:4], added[4:]):
+        assert client.ask("MSET", *[word for key in some for word in (key, "stale")]) == b"OK"
+    bank.run(5.0)
+    settle(bank)
+    assert values(bank, added) == {None}
+    assert (bank.ask(bank.first, "SET", "a", 1), bank.ask(bank.first, "WAIT", 2, 1000)) == (b"OK", 2)

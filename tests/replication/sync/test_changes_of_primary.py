@@ -13,7 +13,7 @@ from hypercache.cluster_state.state import MemberState
 from hypercache.replication.sync.failover import Failover, Outcome
 from hypercache.slots import flags_of, slot_of
 from hypercache.testing.cluster._device import DiskFault
-from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, restart
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.medium]
 
@@ -246,8 +246,9 @@ def test_a_new_primary_that_is_cut_off_for_long_still_waits_for_the_old_one(shar
 
 
 @both
-def test_a_handover_does_not_time_out_while_no_node_has_a_majority(sharding):
-    bank = Bank(sharding, "cluster.on_partition=refuse", "replication.repair_interval=60")
+@pytest.mark.parametrize("on_partition", ["refuse", "serve"])
+def test_a_handover_does_not_time_out_while_no_node_has_a_majority(sharding, on_partition):
+    bank = Bank(sharding, f"cluster.on_partition={on_partition}", "replication.repair_interval=60")
     merged = merged_slots(bank)
     return_to_first(bank)
     bank.partition([bank.second], [bank.third])
@@ -259,7 +260,7 @@ def test_a_handover_does_not_time_out_while_no_node_has_a_majority(sharding):
 
 
 @both
-@pytest.mark.parametrize("fault", ["dies", "is cut off", "misses the change"])
+@pytest.mark.parametrize("fault", ["dies", "restarts", "restarts empty", "is cut off", "misses the change"])
 def test_a_node_that_fails_during_its_handover_gets_a_failover(sharding, fault):
     bank = Bank(sharding, "replication.repair_interval=60")
     lead_from(bank, bank.third)
@@ -276,6 +277,9 @@ def test_a_node_that_fails_during_its_handover_gets_a_failover(sharding, fault):
         bank.partition([bank.first], [bank.second, bank.third])
     elif fault == "dies":
         bank.kill(bank.first, durable=True)
+    elif fault.startswith("restarts"):
+        log.lagging.clear()
+        restart(bank, bank.first, durable=fault == "restarts")
     bank.transfer(bank.successor(), 1, 2, 5)
     assert bank.balances(bank.second) == [70, 125, 105]
     if fault in ("is cut off", "misses the change"):
@@ -400,3 +404,16 @@ def test_a_sick_node_that_misses_its_step_down_stops_serving_before_its_successo
     bank.successor()
     owned = bank.node(bank.first).keyspace.stores["default"].owned
     assert bool(owned[slot_of(bank.accounts[0].encode())]) == has_planted_fault
+
+
+def test_the_old_primary_keeps_its_slots_if_all_replicas_have_served_them_during_the_handover():
+    bank = Bank("on", "replication.repair_interval=60")
+    return_to_first(bank)
+    bank.wait(lambda: primary_at(bank, bank.second) == bank.first, step=0.0002)
+    bank.partition([bank.second], [bank.third])
+    bank.run(3.0)
+    for number, transfer in ((bank.second, (1, 2, 5)), (bank.third, (0, 2, 1)), (bank.first, (0, 2, 7))):
+        bank.transfer(number, *transfer)
+    bank.heal()
+    bank.run(3.0)
+    await_balances(bank, [70, 125, 105])

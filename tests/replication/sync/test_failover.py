@@ -14,6 +14,7 @@ from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.ring import View
 from hypercache.slots import SLOTS, flags_of, slot_of
+from tests.conftest import below_level_6
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
@@ -432,6 +433,7 @@ def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_oth
     assert cluster.is_filled(1)
 
 
+@below_level_6
 def test_a_primary_that_restarts_in_the_middle_of_a_handover_is_compared_with_first() -> None:
     bank = Bank("off")
     bank.stall(bank.second, bank.third)

@@ -1,0 +1,111 @@
+"""A primary fails while its replicas have served its slots on their own. One whole copy wins, and it has all confirmed writes."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from hypercache.replication.sync.failover import Failover
+from hypercache.wire import ErrorCode
+from hypercache.wire.messages import GenericError
+from tests.harness.simulated import KEYS
+from tests.replication.copies.test_clusters import cut_off, settle, stat
+from tests.replication.copies.test_replacement import sharded, values, with_histories
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync
+
+pytestmark = pytest.mark.medium
+
+
+def elections(bank):
+    found = []
+    for number in bank.running():
+        bank.node(number).sharding.replication.copies.elected.subscribe(lambda store, *_: found.append(store))
+    return found
+
+
+def separate_replicas(bank):
+    """Kill the primary with a transfer that only its log has, and let each replica lose the other."""
+    bank.run(0.1)
+    bank.stall(bank.second, bank.third)
+    bank.transfer(bank.first, 0, 2, 1)
+    bank.partition([bank.second], [bank.third])
+    bank.kill(bank.first, durable=True)
+    for number in (bank.second, bank.third):
+        cut_off(bank, number)
+
+
+@with_histories
+@pytest.mark.parametrize(
+    ("lagging", "branching", "winner"),
+    [
+        ("", "second", "third"),
+        ("", "third", "second"),
+        ("", "second third", "second"),
+        ("second", "second", "third"),
+        ("second", "third", "third"),
+        ("second", "second third", "third"),
+        ("third", "second", "second"),
+        ("third", "third", "second"),
+        ("third", "second third", "second"),
+    ],
+)
+def test_the_longest_history_wins_and_then_a_copy_without_a_branch(feature_level, lagging, branching, winner):
+    bank = Bank("on")
+    elected = elections(bank)
+    bank.stall(*[getattr(bank, each) for each in lagging.split()])
+    bank.transfer(bank.first, 0, 1, 30)
+    separate_replicas(bank)
+    for name in branching.split():
+        bank.transfer(getattr(bank, name), *{"second": (1, 2, 5), "third": (0, 2, 7)}[name])
+    expected = bank.balances(getattr(bank, winner))
+    bank.heal()
+    bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+    settle(bank)
+    bank.start(bank.first)
+    await_balances(bank, expected)
+    assert (elected, stat(bank, "hypercache_merged_writes")) == ([], 0)
+
+
+def test_a_replica_with_a_branch_steps_down_only_after_it_has_passed_on_its_units():
+    bank = Bank("on")
+    bank.stall(bank.third)
+    bank.transfer(bank.first, 0, 1, 30)
+    separate_replicas(bank)
+    bank.transfer(bank.second, 1, 2, 5)
+    with patch.object(Failover, "has_stepped_back", lambda *_: False):
+        failover = bank.node(bank.second).sharding.replication.failover
+        with patch.object(failover, "answer", lambda *_: GenericError(ErrorCode.STALE_RING, 0, "later")):
+            bank.heal()
+            bank.wait(bank.node(bank.second).sharding.replication.copies.must_step_down)
+            bank.run(3.0)
+            assert bank.state.members[bank.second].may_be_primary
+    settle(bank)
+    assert [bank.balances(number) for number in bank.running()] == [[70, 125, 105]] * 2
+
+
+def test_a_hold_that_begins_with_a_ring_change_starts_no_slot_election():
+    bank, returning = Bank("on"), 2
+    bank.set_sharding("off", "db1")
+    groups, elected = bank.node(returning).sharding.handover, elections(bank)
+    bank.pause(returning)
+    bank.wait(lambda: not bank.state.members[returning].is_alive)
+    groups.of("db1").ring.changed.subscribe(lambda old, new: groups.publish())
+    bank.resume(returning)
+    await_in_sync(bank, returning)
+    assert elected == []
+
+
+@with_histories
+@pytest.mark.parametrize("writers", [(1, 2), (1, 2, 3)])
+def test_branches_are_replaced_although_the_outboxes_of_their_nodes_have_overflowed(feature_level, writers):
+    cluster = sharded("replication.outbox=1")
+    for number in (2, 3):
+        cluster.partition([number], range(1, number))
+    cluster.run(3.0)
+    for number in writers:
+        for key in KEYS:
+            assert {cluster.ask(number, "SET", each, 1) for each in (f"{key}:{number}", f"{{{key}}}{number}")} == {b"OK"}
+    cluster.heal()
+    cluster.wait(lambda: all(cluster.node(number).sharding.replication.copies.is_settled for number in writers), 8)
+    cluster.wait(lambda: values(cluster, [f"{key}:{number}" for key in KEYS for number in writers]) == {b"1"}, step=0.1)
