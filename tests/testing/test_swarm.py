@@ -75,3 +75,9 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
 def test_an_emptied_node_serves_no_slot_from_the_log_that_it_replays() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "25", "--steps=1,2", "--trace", "--no-shrink")
     assert "begins: LostDirectory" in events
+
+
+@pytest.mark.deterministic
+def test_an_emptied_node_takes_no_history_from_the_log_that_it_replays() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "558", "--steps=3", "--trace")
+    assert "begins: LostDirectory, node 1" in events

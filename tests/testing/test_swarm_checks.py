@@ -190,3 +190,29 @@ def test_only_a_refusal_on_an_open_connection_means_that_a_write_has_not_run(
 def test_the_tally_gives_the_share_of_excusable_writes() -> None:
     tally = WriteTally.of([group_of("Appends", [PUSH, request("push", 15, 8, machine=1)], losses_after(CUT_OFF))])
     assert str(tally + tally) == "4 acknowledged writes, 50.0 % excusable; 50.0 % not confirmed by WAIT"
+
+
+@pytest.mark.parametrize(("fault", "time", "expected"), [(ALL_DEAD, 21, True), (ALL_DEAD, 30, False), (CUT_OFF, 15, False)])
+def test_a_slot_election_needs_an_outage_of_all_replicas(fault: Any, time: int, expected: bool) -> None:
+    assert losses_after(fault).may_elect(SHARDED, time) is expected
+
+
+@pytest.mark.parametrize(("machine", "prolonged_at", "expected"), [(1, 16, ""), (1, 13, "lost"), (1, 26, "lost"), (2, 16, "lost")])
+def test_only_a_minoritys_value_loses_to_a_later_expire(machine: int, prolonged_at: int, expected: str) -> None:
+    requests = [SET, request("set", 15, 8, machine=machine), request("prolong", prolonged_at), read([b"7"])]
+    assert verdict("Sessions", requests, losses_after(CUT_OFF), is_plain=True) == expected
+
+
+@pytest.mark.parametrize(("has_resolver", "emptied", "expected"), [(True, {1}, ""), (True, set(), "lost"), (False, {1}, "lost")])
+def test_only_a_resolver_may_prefer_the_write_of_an_empty_node(has_resolver: bool, emptied: set[int], expected: str) -> None:
+    losses = losses_after(CUT_OFF)
+    losses.timeline.outages[0].emptied = emptied
+    requests = [request("push", 5, 7, confirmed=2), request("push", 15, 8, machine=1), read([b"8"])]
+    assert verdict("Appends", requests, losses, StoreSpec("a", has_resolver=has_resolver), is_plain=True) == expected
+
+
+@pytest.mark.parametrize(("is_held", "has_few_tombstones"), [(True, True), (True, False), (False, True)])
+def test_only_a_merged_copy_may_revive_a_key_without_a_tombstone(is_held: bool, has_few_tombstones: bool) -> None:
+    losses = losses_after(CUT_OFF, is_held=is_held, has_few_tombstones=has_few_tombstones)
+    found = verdict("Register", [SET, request("delete", 15, confirmed=1), read([b"7"])], losses)
+    assert found == ("" if is_held and has_few_tombstones else "deleted key is back")

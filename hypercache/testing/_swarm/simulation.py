@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.testing._runner import Preset, collecting_afterwards, run_preset
 from hypercache.testing._swarm.checks.liveness import ClusterRecovers, FinalReads, MajorityServes
-from hypercache.testing._swarm.checks.safety import EqualCopies, Histories, MinorityFlushes
+from hypercache.testing._swarm.checks.safety import Elections, EqualCopies, Histories, MinorityFlushes
 from hypercache.testing._swarm.draw import swarm_scenario_of
 from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.history import Violation
@@ -27,7 +27,15 @@ if TYPE_CHECKING:
     from hypercache.testing._swarm.scenario import Step, SwarmScenario
 
 SWARM_SECONDS: Final = 22.0
-CHECKS: Final[tuple[type[Check], ...]] = (MajorityServes, ClusterRecovers, EqualCopies, FinalReads, MinorityFlushes, Histories)
+CHECKS: Final[tuple[type[Check], ...]] = (
+    MajorityServes,
+    ClusterRecovers,
+    EqualCopies,
+    FinalReads,
+    MinorityFlushes,
+    Histories,
+    Elections,
+)
 """In the order in which they run."""
 
 

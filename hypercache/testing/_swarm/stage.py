@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from hypercache.testing._swarm.history import Command
     from hypercache.testing._swarm.scenario import StoreSpec, SwarmScenario
     from hypercache.testing.cluster._whole.host import WholeHost
+    from hypercache.testing.cluster.host import Host
 
 STORE: Final = "HYPERCACHE.STORE"
 NUMBERED_STORES: Final = (DEFAULT_STORE, *SWAPPED_STORES)
@@ -63,6 +64,8 @@ class Stage:
         self.restored: set[int] = set()  # the nodes that may exit once, because they have an old data directory
         self.reserved_until = 0.0  # no step begins before this time
         self.has_mapping = False  # whether the operator has mapped a database number
+        self.elections: list[tuple[float, int, str]] = []  # the time, node and store of each slot election
+        world.started.subscribe(self._watch_elections)
 
     @property
     def now(self) -> float:
@@ -94,6 +97,8 @@ class Stage:
         operator.await_settled(world)
         if scenario.memory is Memory.REFUSING:
             self.timeline.full_until = self.now + _FULL_SECONDS
+        # A founder begins with one.
+        self.elections.clear()
         self._observe_periodically()
         self.load.start()
 
@@ -132,6 +137,12 @@ class Stage:
             self.stopped.discard(host.number)
             host.start()
             self.observe()
+
+    def _watch_elections(self, host: Host) -> None:
+        assert host.node is not None, "it has just started"
+        host.node.sharding.replication.copies.elected.subscribe(
+            lambda name, slots, empty: self.elections.append((self.now, host.number, name))
+        )
 
     def _observe_periodically(self) -> None:
         self.observe()

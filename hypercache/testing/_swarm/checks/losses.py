@@ -31,6 +31,7 @@ class Reason(StrEnum):
     COPIES_FAILED = "more nodes failed than WAIT counted"
     BOTH_SIDES = "both sides wrote the key"
     NONE_IN_SYNC = "no replica was in sync"
+    NO_TOMBSTONE = "the tombstone was dropped"
     RECOVERED = "RECOVER ACCEPT-LOSS"
     FLUSHED = "FLUSHALL"
 
@@ -83,10 +84,20 @@ class Losses:
         """Yield an excuse if the other side of a partition may have overwritten a change of a plain key with one of ``writes``."""
         if not (self._merges_plain_keys(store) or store.has_resolver):
             return
-        for outage in self._outages_around(write):
-            rivals = (each for each in writes if each.outcome is not Outcome.FAILED and self._overlaps(outage, each))
-            if (outage.has_partition or store.has_resolver) and any(each is not write and self.is_exposed(each) for each in rivals):
+        outages = self._outages_around(write)
+        if store.has_resolver:
+            # The write of a node that has lost its data is concurrent with all earlier ones, and the resolver chooses it.
+            outages += [each for each in self.timeline.outages if each.emptied and write.sent_at < each.start]
+        for outage in outages:
+            others = (each for each in writes if each.outcome is not Outcome.FAILED and self._overlaps(outage, each))
+            if (outage.has_partition or store.has_resolver) and any(each is not write and self.is_exposed(each) for each in others):
                 yield Excuse(Reason.BOTH_SIDES, outage.start)
+
+    def revivals(self, store: StoreSpec, deletion: Request) -> Iterator[Excuse]:
+        """Yield an excuse if a node may have missed a deletion whose tombstone is gone, and its whole copy is merged."""
+        for outage in self._outages_around(deletion) if store.is_async and self.scenario.has_few_tombstones else ():
+            if store.has_resolver or outage.start < self.held_until:
+                yield Excuse(Reason.NO_TOMBSTONE, outage.start)
 
     def is_exposed(self, request: Request) -> bool:
         """Return whether a request may have run on a node that was failing, or on the side of a minority."""
@@ -121,6 +132,11 @@ class Losses:
         if outage.lacks_majority and (outage.start < self.held_until or self.scenario.has_small_outbox):
             return True
         return outage.behind_max >= store.replicas
+
+    def may_elect(self, store: StoreSpec, time: float) -> bool:
+        """Return whether a slot may lack a replica in sync at some time. One that refuses writes for lack of memory is none."""
+        outages = [each for each in self.timeline.outages if each.start <= time <= each.end]
+        return any(self.has_none_in_sync(store, each) or each.start < self.timeline.full_until + LAG_SECONDS for each in outages)
 
     def may_need_recovery(self, store: StoreSpec, absent: Iterable[int] = ()) -> bool:
         """Return whether a majority of a quorum store's replicas may have lost writes together, or be ``absent`` now."""

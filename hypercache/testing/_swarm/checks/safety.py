@@ -49,3 +49,15 @@ class MinorityFlushes(Check):
             for store in self._stage.load.stores:
                 if flush.is_acknowledged and store.is_async and not store.incarnation and losses.must_be_refused(store, flush):
                     yield Violation("accepted by a minority (FLUSHALL)", f"{flush} includes {store.name}", "all", flush.sent_at)
+
+
+class Elections(Check):
+    """No slot loses its history while a replica is in sync. Only a further fault would turn that into a loss."""
+
+    def run(self) -> Iterator[Violation]:
+        """Judge each slot election that a node has reported."""
+        stage = self._stage
+        stores = {each.name: each for each in stage.load.stores if each.is_async and not each.incarnation}
+        for time, node, name in stage.elections:
+            if name in stores and not stage.losses.may_elect(stores[name], time):
+                yield Violation("needless slot election", f"node {node} in {name} at {time:.3f}", "none", time)

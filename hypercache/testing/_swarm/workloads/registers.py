@@ -5,14 +5,15 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from hypercache.testing._swarm.checks.losses import Excuse, Reason
 from hypercache.testing._swarm.history import Request
 from hypercache.testing._swarm.scenario import Memory
 from hypercache.testing._swarm.workloads.base import Workload, transaction
+from hypercache.testing.checker.histories import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hypercache.testing._swarm.checks.losses import Excuse
     from hypercache.testing._swarm.history import Command, Violation
 
 SWAPPED_STORES: Final = ("db1", "db2")
@@ -59,7 +60,9 @@ class Register(Workload):
     def excuses(self, write: Request) -> Iterator[Excuse]:
         """Yield the excuses. A conflict is none, because the last write wins."""
         is_independent = self.is_plain and write.kind == "set" and not self.is_evictable
-        return self._losses.excuses(self.store, write, is_independent=is_independent)
+        yield from self._losses.excuses(self.store, write, is_independent=is_independent)
+        if _may_leave(write, 0):
+            yield from self._losses.revivals(self.store, write)
 
     def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Find the write that a read has seen, and check that no required write is later."""
@@ -91,6 +94,15 @@ class Sessions(Register):
     def is_evictable(self) -> bool:
         """Whether the nodes evict keys with a TTL."""
         return self.store.is_async and self._losses.scenario.memory is Memory.EVICTING
+
+    def excuses(self, write: Request) -> Iterator[Excuse]:
+        """Yield the excuses. A later EXPIRE at the primary is the last write, and keeps the primary's value."""
+        for excuse in super().excuses(write):
+            yield excuse
+            prolongs = (each for each in self.writes if each.kind == "prolong" and each.outcome is not Outcome.FAILED)
+            earliest = write.sent_at - self._losses.scenario.skew
+            if excuse.until < inf and any(earliest <= each.ended_at and each.sent_at <= excuse.until for each in prolongs):
+                yield Excuse(Reason.BOTH_SIDES)
 
     def write(self, value: int) -> Request:
         """Fill, prolong or invalidate the entry."""
