@@ -107,3 +107,12 @@ def test_no_loss_is_reported_while_a_replica_in_sync_is_still_on_the_link_over_w
         cluster.wait(lambda: not cluster.state.members[2].is_alive)
     settle(cluster)
     assert cluster.state.awaited_copies == ()
+
+
+@pytest.mark.parametrize(("count", "expected"), [(1, 1), (2, 0)])
+def test_a_leader_without_a_majority_marks_no_member_down(count, expected):
+    cluster = SimulatedCluster(3)
+    leader = cluster.world.log.leader
+    reconciler = cluster.node(leader).control._reconciler
+    reconciler.suspects = frozenset(sorted({1, 2, 3} - {leader})[:count])
+    assert len(reconciler.view().suspects) == expected

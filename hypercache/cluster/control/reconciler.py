@@ -308,6 +308,8 @@ class Reconciler:
         raft = self._group.raft
         log = raft.log
         configuration = raft.configuration
+        # One of two voters serves alone, so the other one must catch up in any case.
+        may_mark_down = now >= self._suspicions_count_from and not (len(state.voters) > 2 and self._lacks_majority(state))
         return GroupView(
             node_id=raft.node_id,
             voters=configuration.voters,
@@ -319,12 +321,12 @@ class Reconciler:
                 node: 0 if progress.state is ProgressState.SNAPSHOT else progress.match for node, progress in raft.progress.items()
             },
             reachable={node for node in state.members if node not in self.suspects and self._is_linked(node)},
-            suspects=self.suspicions() if now >= self._suspicions_count_from else {},
+            suspects=self.suspicions() if may_mark_down else {},
             down_seconds={node: now - since for node, since in self._down_since.items()},
             progress=self.plans.progress(),
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
             announced=self._announced(),
-            refusals=self._reporters(ClosedPorts, self._refusing()) if now >= self._suspicions_count_from else {},
+            refusals=self._reporters(ClosedPorts, self._refusing()) if may_mark_down else {},
         )
 
     # Tasks of every node
@@ -439,11 +441,15 @@ class Reconciler:
         others = {node_id for node_id, each in state.members.items() if each.may_be_primary} - {self._group.raft.node_id}
         if any(each.node_id in others and each.boot > state.members[each.node_id].boot for each in self._linked_members()):
             return False
-        absent = self.suspects.union(self._closed_ports())
-        # A proposal from a time without a majority may be committed first after it.
-        lacks_majority = self._is_cut_off or 2 * len(absent.intersection(state.voters)) >= len(state.voters)
-        is_early = lacks_majority or self._clock.seconds() < self._suspicions_count_from + SUSPICION_REPORT_SECONDS
-        return bool(others) and not (is_early and others & absent)
+        is_early = self._lacks_majority(state) or self._clock.seconds() < self._suspicions_count_from + SUSPICION_REPORT_SECONDS
+        return bool(others) and not (is_early and others & self._unreachable())
+
+    def _unreachable(self) -> frozenset[int]:
+        return self.suspects.union(self._closed_ports())
+
+    def _lacks_majority(self, state: ControlState) -> bool:
+        """Return True if a proposal could be committed only after the outage, when its reason may have ended."""
+        return self._is_cut_off or 2 * len(self._unreachable().intersection(state.voters)) >= len(state.voters)
 
     def _fence_confirmation(self) -> ConfirmFence | None:
         """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones.
