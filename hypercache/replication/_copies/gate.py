@@ -1,4 +1,11 @@
-"""Applies the rule to the changes that arrive from members (consistency.md, rule 21)."""
+"""Applies the rule to the changes that arrive from members (consistency.md, rule 21).
+
+Invariants:
+- No data is exchanged with a member until its failover has ended here, and it has reported its copies since.
+- A version of a replaced copy is applied only if it is of an independent key. With `Copies.is_one_way`, it also needs an offer.
+- A unit or batch is accepted as a whole, and only if no version in it is both stale and later than the local one.
+- The primary replicates each version that it takes from a diverged copy (`Relay`).
+"""
 
 from __future__ import annotations
 

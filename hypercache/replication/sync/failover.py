@@ -8,8 +8,8 @@ A replica that has a part of a transaction, or is too far behind for that, repor
 then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
 arrive later (docs/internals/copies.md).
 
-A node that steps down hands its slots over instead. If it is marked down before that has ended, the node that waits for it begins
-the failover, and the other replicas join on its request.
+A node that steps down hands its slots over instead. If it fails or restarts before that has ended, the node that waits for it
+begins the failover, and the other replicas join on its request.
 
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
 """

@@ -16,10 +16,9 @@ majority cannot have a silent replica marked down, so it does not wait in the st
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
 old primary, so that an empty node does not answer for keys that another node holds.
 
-The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node. If the
-old primary responds and is in sync, the cause is here, such as full memory. This node then steps down instead. So does a
-torn node, which may have half a transaction: the old primary's failover then chooses a replica. An old primary that has stepped
-down and does not respond gets a failover. The time in which this node is cut off or holds its slots does not count.
+After `HANDOVER_MAX_SECONDS` without progress, an old primary that has stepped down and has not responded gets a failover. Otherwise
+this node steps down. Only if no other replica is in sync does it serve the records that it has. The time in which this node is cut
+off or holds its slots does not count.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.

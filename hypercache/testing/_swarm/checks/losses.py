@@ -77,7 +77,8 @@ class Losses:
         elif self.is_exposed(write):
             outages = self._outages_around(write)
             is_merged = is_independent and self._merges_plain_keys(store) and not store.is_resharded
-            returns = is_merged and outages and not any(each.has_restart for each in outages)
+            # The new primary overwrites a write that only the standby has received.
+            returns = is_merged and outages and not self.scenario.has_standby and not any(each.has_restart for each in outages)
             yield Excuse(Reason.UNCONFIRMED, until=outages[-1].end if returns else inf)
 
     def conflicts(self, store: StoreSpec, write: Request, writes: Iterable[Request]) -> Iterator[Excuse]:
