@@ -71,7 +71,7 @@ def test_a_node_does_not_step_down_for_members_whose_failure_is_not_recorded(fau
     elif fault == "silence":
         reconciler.suspects = frozenset((2, 3))
     reconciler.is_fit = bool
-    assert reconciler._own_update(state) == (MemberLevel(1, 1, level=False) if fault == "none" else None)
+    assert reconciler._own_update(state) == (MemberLevel(1, 1, level=False, version=state.ring_version) if fault == "none" else None)
 
 
 @pytest.mark.parametrize("store", ["default", "safe"])
@@ -116,3 +116,14 @@ def test_a_leader_without_a_majority_marks_no_member_down(count, expected):
     reconciler = cluster.node(leader).control._reconciler
     reconciler.suspects = frozenset(sorted({1, 2, 3} - {leader})[:count])
     assert len(reconciler.view().suspects) == expected
+
+
+def test_the_last_two_members_in_sync_do_not_step_down_for_each_other():
+    cluster = SimulatedCluster(3)
+    cluster.stop(1)
+    cluster.run(5.0)
+    for number in (2, 3):
+        cluster.node(number).control._reconciler.is_fit = bool
+        cluster.node(number).control.report_fitness()
+    cluster.run(2.0)
+    assert sum(cluster.state.members[number].may_be_primary for number in (2, 3)) == 1

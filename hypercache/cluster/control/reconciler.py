@@ -424,7 +424,9 @@ class Reconciler:
         if not state.in_ring(own.node_id):
             return self._unsaved_report(state, known)
         if not self.is_fit():
-            return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and self._has_successors(state) else None
+            # With the ring version, two members cannot step down for each other.
+            step_down = MemberLevel(own.node_id, own.boot, level=False, version=state.ring_version)
+            return step_down if known.is_in_sync and self._has_successors(state) else None
         if known.is_in_sync:
             self._indexing_since = None
         elif known.is_alive and self.is_in_sync() and not self._waits_for_indexes(state, known):

@@ -161,6 +161,16 @@ class Copies:
         """Return True if one of this node's copies is a branch."""
         return any(copy.role is Role.BRANCH for each in self.stores.values() for copy in each.table.entries)
 
+    def has_branched_replica(self) -> bool:
+        """Return True if a member in sync has yet to replace its branch of a slot that this node serves."""
+        reports = [each for node_id, each in self.reports.by_node.items() if node_id in self._committed.live]
+        return any(
+            slots & copies.with_role(Role.PRIMARY)
+            for report in reports
+            for name, copies in self.stores.items()
+            for _, slots in report.copies.select(name, _is_branch)
+        )
+
     def branches_of(self, store: str) -> int:
         """Return the slots of a store whose copies here are branches."""
         return self.of(store).with_role(Role.BRANCH) if self.stores else 0
@@ -214,6 +224,7 @@ class Copies:
         for name, some in slots.items():
             if name in self.stores:
                 self.stores[name].update(some, Copy.branched)
+        self._failover.on_branch()
         self._invalidate(ALL_SLOTS)
         self.refresh()
         self.reports.require()
@@ -258,7 +269,9 @@ class Copies:
     def _blocked(self, name: str) -> int:
         """Return the branches that this node must not serve as their primary, because a replica in sync has a better copy."""
         copies, found = self.stores[name], 0
-        for node_id in self._committed.live - {self._committed.own_id} if copies.own_branches else ():
+        if not copies.own_branches:
+            return 0
+        for node_id in self._committed.live - {self._committed.own_id}:
             if not self._failover.has_stepped_back(node_id):
                 report = self.reports.by_node.get(node_id)
                 found |= copies.yielding_to(node_id, SlotCopies() if report is None else report.copies.of(name))

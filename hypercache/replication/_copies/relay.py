@@ -72,7 +72,7 @@ class Relay:
     def _waits_for_a_branch(self, node_id: int) -> bool:
         """Return True if the sync with a member cannot end before a branch is replaced, which may in turn wait for this node.
 
-        The member is torn during that sync, so no failover closes an epoch with its copy.
+        The first change that arrives during that sync tears the member, and then no failover closes an epoch with its copy.
         """
         return self._replicator.is_resyncing(node_id) and (self._copies.has_branch() or self._copies.is_branch(node_id))
 

@@ -113,7 +113,7 @@ class IndependentKeys:
 
 
 def discard(replicator: RingReplicator, store: Store, stale: Mapping[bytes, int], is_primary: Callable[[bytes], bool]) -> int:
-    """Write this node's versions of some keys again, with stamps later than their ``stale`` ones. Return how many have one now.
+    """Write this node's versions of some keys again, above their ``stale`` stamps. Return how many are now the later version.
 
     The new versions replace the stale ones in every memory and on every disk. Keys that only the storage tier may have are loaded
     first, and written afterwards if ``is_primary`` still holds for them.

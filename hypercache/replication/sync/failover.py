@@ -4,7 +4,7 @@ When a node is declared down or has restarted, each other replica stops acceptin
 with its position in that node's stream. A replica that is further ahead sends the keys of the missing units, as one unit. So all
 end up with the longest history that any of them has, which includes every write that WAIT has confirmed.
 
-A replica that has a part of a transaction, or is too far behind for that, reports itself as not in sync if another one is. It is
+A replica that has a part of a transaction, or cannot be sent those keys, reports itself as not in sync if another one is. It is
 then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
 arrive later (docs/internals/copies.md).
 
@@ -30,7 +30,7 @@ from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
-from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
 
@@ -73,7 +73,7 @@ class FailedNode(msgspec.Struct, eq=False):
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
     begun: bytes = b""  # as in the last unit
-    unanswered: set[int] = set()  # the replicas that have not got this node's response yet
+    unanswered: set[int] = set()  # the replicas that were not sent this node's response yet
 
 
 class Failover:
@@ -81,7 +81,7 @@ class Failover:
 
     Args:
         has_branch: returns whether this node has writes of its own in slots whose primary it is not.
-        branches: returns those slots of a store. Their keys cannot be sent to a replica, so one that lacks them is behind.
+        branches: returns those slots of a store. Their keys cannot be sent to a replica.
         has_histories: returns whether the cluster has feature level 6 or a later one.
         is_awaited: returns whether a handover waits for a member.
 
@@ -109,6 +109,7 @@ class Failover:
     ) -> None:
         self._branches = branches
         self._has_branch = has_branch
+        self._branched_at: dict[int, int] = {}  # by member, the position in its stream when this node last made a branch
         self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
         self._is_awaited = is_awaited
@@ -210,6 +211,10 @@ class Failover:
             self._stepped_down.clear()
             for stream in self._inbound.by_node.values():
                 stream.forget_received()
+
+    def on_branch(self) -> None:
+        """Record that this node has made a branch."""
+        self._branched_at = {node_id: stream.position for node_id, stream in self._inbound.by_node.items()}
 
     def can_replace(self, node_id: int) -> bool:
         """Return True if a member has stepped down, and gets a failover unless it completes its handovers."""
@@ -361,8 +366,10 @@ class Failover:
             return False
         feed = replicator.peers[peer].feed
         if peer not in failed.supplied:
-            keys = self._held_by(peer, failed.backlog.keys_after(position))
-            if any((slots := self._branches_of(name)) and slots & flags_of(map(slot_of, keys[name])) for name in keys):
+            missing = self._held_by(peer, failed.backlog.keys_after(position))
+            keys = self._outside_branches(missing)
+            # WAIT does not count a branch, so only the units before it may be confirmed.
+            if keys != missing and position < self._branched_at.get(failed.node_id, failed.position):
                 return False
             failed.supplied.add(peer)
             self._queue(peer, keys)
@@ -370,11 +377,14 @@ class Failover:
         replicator.poke()
         return True
 
-    def _branches_of(self, store: str) -> int:
-        return self._branches(store) if self._has_branch() else 0
+    def _outside_branches(self, keys: dict[str, list[bytes]]) -> dict[str, list[bytes]]:
+        if not self._has_branch():
+            return keys
+        is_branch = {name: self._branches(name).to_bytes(SLOTS) for name in keys}
+        return {name: [key for key in keys[name] if not is_branch[name][slot_of(key)]] for name in keys}
 
     def _held_by(self, peer: int, keys_by_store: Mapping[str, Collection[bytes]]) -> dict[str, list[bytes]]:
-        """Return those of some keys that a replica holds."""
+        """Return the keys that are in a replica's slots."""
         replicator, found = self._replicator, {}
         for name, keys in keys_by_store.items():
             store = self._keyspace.stores.get(name)
@@ -411,12 +421,11 @@ class Failover:
             else:
                 replicator.peers[peer].feed.on_overflow()
         if backlog is not None and covered:
-            found = backlog.keys_after(min(covered))
-            flags = {name: (slots & ~self._branches_of(name)).to_bytes(SLOTS) for name in found if name in stores}
-            keys = {name: [key for key in found[name] if flags[name][slot_of(key)]] for name in flags}
+            flags, found = slots.to_bytes(SLOTS), backlog.keys_after(min(covered))
+            keys = {name: [key for key in found[name] if flags[slot_of(key)]] for name in found if name in stores}
             # All replicas get the keys, so that the backlog of the next primary has them too.
             for peer in replicas:
-                self._queue(peer, self._held_by(peer, keys))
+                self._queue(peer, self._outside_branches(self._held_by(peer, keys)))
         replicator.poke()
 
 

@@ -143,7 +143,7 @@ class Handover:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether this node must step down, so that a replica with all writes serves the slots."""
+        """Whether this node must step down, so that another replica in sync serves the slots."""
         return any(map(self._has_substitute, self._overdue))
 
     def by_source(self) -> dict[int, int]:
@@ -152,7 +152,7 @@ class Handover:
 
     def succeeds(self, source: int) -> bool:
         """Return True if this node waits for slots that the ring has moved here from a member."""
-        return bool(self._by_source.get(source, 0) & ~self._reclaimed)
+        return bool(self._by_source.get(source, 0) & ~self._reclaimed or self._suspended.get(source))
 
     def unfinished(self, successor: int) -> set[int]:
         """Return the nodes that this node was still waiting for when it lost slots that a member has now."""
@@ -169,7 +169,7 @@ class Handover:
 
     def inherit(self, other: Handover) -> None:
         """Wait for the same slots as the handover that was responsible for the stores until now."""
-        self._by_source = dict(other._by_source)
+        self._by_source, self._suspended = dict(other._by_source), dict(other._suspended)
         self._refresh()
         for source in self._by_source:
             self._schedule_retry(source)
@@ -195,6 +195,7 @@ class Handover:
         """Stop waiting for the failover of an old primary. If no replica was in sync and it is back, take the slots from it."""
         view = self._ring.view
         if in_sync or source not in view.live | view.syncing:
+            self._suspended.pop(source, None)
             self._settle(source, self._by_source.get(source, 0))
         else:
             self._begin(source)
@@ -250,7 +251,7 @@ class Handover:
                 self._begin(source)
 
     def _old_primaries(self, old: View, new: View, gained: int) -> dict[int, int]:
-        """Split slots by their old primary. A store with fewer replicas had another one if none of those was in sync."""
+        """Split slots by their old primary. A store with fewer replicas had another primary if none of them was in sync."""
         found, replicator, stores = old.by_primary(gained), self._anti_entropy.replicator, self._anti_entropy.keyspace.stores
         for count in {replicator.replicas_of(stores[name]) for name in self._stores() if name in stores}:
             for source in old.syncing.intersection(old.acting(count)):
@@ -394,7 +395,8 @@ class Handover:
         view, slots = self._ring.view, self._by_source.get(source, 0) & ~self._reclaimed
         if view is not self._ring.committed or view.own_id not in view.live:
             return False
-        others = view.live - {view.own_id}
+        # Below feature level 6, two new primaries could step down for each other.
+        others = view.live - {view.own_id} if self._requests_lag() else view.live & {source}
         return bool(slots & Holders(view.table, view.table.length).held_by(others))
 
     def _complete(self, source: int, slots: int) -> int:

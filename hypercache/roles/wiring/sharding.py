@@ -310,7 +310,9 @@ class ShardingWiring(DataPlane):
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
+        # A successor with a branch would serve that in place of this node's copy.
+        is_behind = self.replication.failover.is_behind and not self.replication.copies.has_branched_replica()
+        lacks_writes = is_behind or self.replication.groups.is_stuck
         yields_branches = self._holds_branches and not self.replication.failover.is_needed
         return self.quorum.can_reach_majority() and not (lacks_writes or yields_branches)
 

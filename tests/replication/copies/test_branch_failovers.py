@@ -6,7 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.replication._copies.copies import Copies
 from hypercache.replication.sync.failover import Failover
+from hypercache.slots import ALL_SLOTS
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError
 from tests.harness.simulated import KEYS
@@ -109,3 +111,43 @@ def test_branches_are_replaced_although_the_outboxes_of_their_nodes_have_overflo
     cluster.heal()
     cluster.wait(lambda: all(cluster.node(number).sharding.replication.copies.is_settled for number in writers), 8)
     cluster.wait(lambda: values(cluster, [f"{key}:{number}" for key in KEYS for number in writers]) == {b"1"}, step=0.1)
+
+
+def without_comparisons():
+    return patch.object(Copies, "unready", lambda *_: ALL_SLOTS)
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["successor", "last replica"])
+def test_the_units_that_a_branch_receives_after_the_partition_do_not_make_it_win(order):
+    bank = Bank("on")
+    branching, following = bank.replicas[1:][::order]
+    ring = bank.node(branching).sharding.ring
+    with without_comparisons(), patch.object(bank.node(branching).sharding, "suspects_changed"):
+        ring.suspect([bank.first, following])
+        bank.transfer(branching, 1, 2, 5)
+        ring.suspect([])
+        bank.transfer(bank.first, 0, 1, 30)
+        bank.run(0.1)
+        bank.stall(following)
+        assert bank.ask(bank.first, "SET", "{bank}late", 1) == b"OK"
+        bank.wait(lambda: bank.node(branching).keyspace.stores["default"].peek(b"{bank}late"))
+        bank.kill(bank.first)
+        bank.run(2.0)
+    settle(bank)
+    assert [bank.balances(number) for number in bank.running()] == [[70, 130, 100]] * 2
+
+
+def test_a_replica_that_is_behind_a_branch_does_not_lose_its_own_slots_to_it():
+    bank = Bank("on")
+    key = f"{{{bank.key_of(bank.third).decode()}}}"
+    bank.stall(bank.third)
+    bank.transfer(bank.first, 0, 1, 30)
+    separate_replicas(bank)
+    assert [bank.ask(bank.third, "SET", key, "kept"), bank.ask(bank.second, "SET", key, "stale")] == [b"OK"] * 2
+    with without_comparisons():
+        bank.heal()
+        bank.wait(lambda: bank.node(bank.third).sharding.replication.failover.is_behind, step=0.0005)
+        bank.run(2.0)
+    bank.run(2.0)
+    settle(bank)
+    assert (values(bank, [key]), bank.balances(bank.third)) == ({b"kept"}, [70, 130, 100])
