@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from unittest.mock import patch
 
 import pytest
@@ -71,7 +72,9 @@ def test_a_node_does_not_step_down_for_members_whose_failure_is_not_recorded(fau
     elif fault == "silence":
         reconciler.suspects = frozenset((2, 3))
     reconciler.is_fit = bool
-    assert reconciler._own_update(state) == (MemberLevel(1, 1, level=False, version=state.ring_version) if fault == "none" else None)
+    assert reconciler._own_update(state) == (
+        MemberLevel(1, 1, level=False, version=state.ring_version) if fault == "none" else None
+    )
 
 
 @pytest.mark.parametrize("store", ["default", "safe"])
@@ -127,3 +130,20 @@ def test_the_last_two_members_in_sync_do_not_step_down_for_each_other():
         cluster.node(number).control.report_fitness()
     cluster.run(2.0)
     assert sum(cluster.state.members[number].may_be_primary for number in (2, 3)) == 1
+
+
+def test_slots_may_move_during_the_sweep_of_blocked_clients():
+    cluster = SimulatedCluster(1)
+    waiting, checked = cluster.node(1).server.waiting, []
+    replies = cluster.send(1, "BLPOP", "jobs", 0)
+
+    def check(*_):
+        checked.append(cluster.world.clock.seconds())
+        if len(checked) == 1:
+            waiting.moved()
+
+    with patch.object(type(waiting), "_check", check):
+        cluster.wait(lambda: len(checked) >= 4, 60, step=0.1)
+    # One sweep follows at once, and then they are periodic again.
+    assert [later - earlier > 0.1 for earlier, later in pairwise(checked)] == [False, True, True]
+    assert (cluster.ask(1, "RPUSH", "jobs", "a"), cluster.wait_reply(replies)) == (1, [b"jobs", b"a"])

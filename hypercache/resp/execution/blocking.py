@@ -449,7 +449,8 @@ class WaitQueues:
         """Recheck all awaited keys after slot ownership has changed."""
         self._subscriptions.moved()
         if self._sweep is not None:
-            self._sweep.cancel()
+            if self._sweep.active():
+                self._sweep.cancel()
             self._sweep = self._clock.callLater(0, self._start_sweep)
 
     @property
@@ -696,6 +697,9 @@ class WaitQueues:
         for store_key in batch:
             if (queue := self._queues.get(store_key)) is not None:
                 self._check(store_key, queue)
+        if self._sweep.active():
+            # A client that has resumed has caused `moved`.
+            return
         self._sweep = None
         if len(batch) == BLOCKED_SLICE_COUNT:
             # Serve other clients before the next slice.
