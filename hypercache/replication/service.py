@@ -197,6 +197,7 @@ class Replication:
         self._handover_source = HandoverSource(
             self.replicator.ring, self.changes, self.anti_entropy, clock=clock, unfinished=self.groups.unfinished
         )
+        self._handover_source.lagging.subscribe(self.failover.handed_over)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
 
     def _add_gates(

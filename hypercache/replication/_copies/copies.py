@@ -259,7 +259,7 @@ class Copies:
         for name, each in self.stores.items():
             before = Placement(view, name, each.placement.count)
             # It also ends the handovers that were waiting for that node.
-            slots = before.served_by(node_id) | each.pending.get(node_id, 0) & before.view.shared_with(node_id, before.count)
+            slots = before.served_by(node_id) | each.pending.get(node_id, 0)
             if is_agreed:
                 each.failed_over(node_id, slots, slots & ~self._in_failover(name, each), self._agreed)
             else:
@@ -328,6 +328,7 @@ class Copies:
         state, committed = self._state(), self._ring.committed
         own = state.members.get(committed.own_id)
         if own is None or own.boot != self._boot or self._failover.boot_of(own.node_id) != self._boot:
+            self._save_empty_history(state)
             return False
         if state.feature_level < COPY_HISTORIES_LEVEL:
             self._has_run_without = True
@@ -336,7 +337,10 @@ class Copies:
         self.step_downs.follow(committed)
         tables = {OTHER_STORES: SlotCopies()}
         if self._files is not None and not self._has_run_without:
-            tables |= load_tables(self._files, state, committed.version)
+            saved = load_tables(self._files, state, committed.version)
+            tables |= saved
+            if saved and own.synced_until and has_majority_side(state) and not _has_history(saved.values()):
+                self._unknown = {}
         self.stores = {name: StoreCopies(table, self._placement(name)) for name, table in tables.items()}
         self._add_entries()
         for name, each in self.stores.items():
@@ -351,10 +355,16 @@ class Copies:
             each.begin_loaded(unknown, epoch)
             each.add_unknown(each.placement.held if self._has_served_alone else 0)
         self._unknown = {}
-        self.began_empty = not any(copy.history for each in self.stores.values() for copy in each.table.entries)
+        self.began_empty = not _has_history(each.table for each in self.stores.values())
         for node_id in list(self.reports.by_node):
             self._on_report(node_id)
         return True
+
+    def _save_empty_history(self, state: ControlState) -> None:
+        """Save that this boot has started empty. Otherwise the next one would merge its writes, as data of an earlier release."""
+        is_empty = not any(self._unknown.values()) and state.feature_level >= COPY_HISTORIES_LEVEL
+        if is_empty and self._files is not None and not self._files.saved_copies():
+            save_tables(self._files, state, encode({OTHER_STORES: SlotCopies()}))
 
     def _placement(self, name: str) -> Placement:
         return Placement(self._committed, name, self._state().replicas_of(name))
@@ -480,6 +490,10 @@ class Copies:
     def _encode(self) -> bytes:
         self._encoded = self._encoded or encode({name: each.table for name, each in self.stores.items()})
         return self._encoded
+
+
+def _has_history(tables: Iterable[SlotCopies]) -> bool:
+    return any(copy.history for table in tables for copy in table.entries)
 
 
 def _is_primary(copy: Copy) -> bool:

@@ -28,6 +28,7 @@ from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
 from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
@@ -109,6 +110,7 @@ class Failover:
     ) -> None:
         self._branches = branches
         self._has_branch = has_branch
+        self._owed: dict[tuple[int, int], int] = {}  # the positions of `handed_over`, by successor and replica
         self._branched_at: dict[int, int] = {}  # by member, the position in its stream when this node last made a branch
         self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
@@ -236,6 +238,9 @@ class Failover:
         self._inbound.torn_changes += 1
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
         failed.unanswered = set(failed.awaited)
+        if self._is_awaited(node_id):
+            # The ring no longer shows the replicas of the slots that a plan has taken from it.
+            failed.awaited |= set(filter(self._replicator.link_to, before.live & after.live))
         failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._warn_of_delay, failed)
         for peer in sorted(failed.awaited):
             self._request(failed, peer)
@@ -318,7 +323,7 @@ class Failover:
         # Do not wait for its request: it must have these keys before any change that this node makes as the new primary.
         lacks_units = not response.torn and 0 < response.position < failed.position
         is_behind = response.torn or (lacks_units and not self._supply(failed, peer, response.position))
-        if is_behind and response.position and not failed.torn:
+        if is_behind and response.position and not failed.torn and peer in failed.unanswered:
             failed.lagging.add(peer)
         failed.awaited.remove(peer)
         failed.responses.append(response)
@@ -337,7 +342,7 @@ class Failover:
         failed = self.failed.get(request.node_id)
         if failed is None:
             return FailoverResponse(0, True, False)
-        if not request.torn and request.position >= failed.position:
+        if not request.torn and request.position >= failed.position and not self._owes(peer, failed.node_id):
             return self._response(failed, peer, supplied=True)
         if request.torn or not self._supply(failed, peer, request.position):
             return self._response(failed, peer, supplied=False)
@@ -401,6 +406,19 @@ class Failover:
             self.supplied_keys += len(keys)
 
     # Handovers
+
+    def handed_over(self, successor: int, replica: int) -> None:
+        """Record that a replica lacks this node's last writes to slots that it has handed over.
+
+        If the successor fails before it has passed them on, its failover must not close this node's epochs without them.
+        """
+        peer = self._replicator.peers.get(replica)
+        if peer is not None and isinstance(peer.feed, UnitFeed):
+            self._owed[successor, replica] = peer.feed.queued_position
+
+    def _owes(self, replica: int, successor: int) -> bool:
+        peer = self._replicator.peers.get(replica)
+        return peer is not None and peer.feed.window.last_confirmed < self._owed.get((successor, replica), 0)
 
     def pass_on(self, source: int, lagging: Mapping[int, int], stores: Collection[str], slots: int) -> None:
         """Queue an old primary's last writes to some slots for the other replicas. Call it before this node serves those slots.

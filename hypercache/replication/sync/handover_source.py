@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.internet.defer import Deferred
 
 from hypercache.limits import STORES_MAX_COUNT
+from hypercache.listeners import Listeners
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.wire import ErrorCode
@@ -48,7 +49,11 @@ def unfinished_in(response: HandoverLagResponse) -> set[int]:
 
 
 class HandoverSource:
-    """Handles HandoverRequest and HandoverLagRequest. ``unfinished`` is `SyncGroups.unfinished`."""
+    """Handles HandoverRequest and HandoverLagRequest. ``unfinished`` is `SyncGroups.unfinished`.
+
+    Attributes:
+        lagging: called with a new primary and each other replica that the response names as lagging.
+    """
 
     def __init__(
         self,
@@ -59,6 +64,7 @@ class HandoverSource:
         clock: IReactorTime,
         unfinished: Callable[[int], set[int]] = lambda node_id: set(),
     ) -> None:
+        self.lagging: Listeners[[int, int]] = Listeners()
         self._unfinished = unfinished
         self._ring = ring
         self._changes = changes
@@ -134,8 +140,10 @@ class HandoverSource:
             found: Message = outcome() or self._overdue(node_id)
             if isinstance(found, HandoverResponse):
                 unfinished = b"".join(map(_NODE.pack, sorted(self._unfinished(node_id))))
-                lagging = b"".join(self._lag(each, acks[each]) for each in sorted(acks.keys() - {node_id}))
-                found = HandoverLagResponse(found.told, unfinished, lagging)
+                lags = {each: lag for each in sorted(acks.keys() - {node_id}) if (lag := self._lag(each, acks[each]))}
+                for each in lags:
+                    self.lagging(node_id, each)
+                found = HandoverLagResponse(found.told, unfinished, b"".join(lags.values()))
             response.callback(found)
 
         replicator.progress.wait(is_decided, respond, _DRAIN_SECONDS)

@@ -12,7 +12,7 @@ from hypercache.slots import slot_of
 from hypercache.store import Store
 from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.replication.copies.test_clusters import cut_off, settle, stat
-from tests.replication.sync.bank import Bank, await_balances, await_in_sync
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync, restart
 from tests.search.nodes import apply, keys, simulated
 
 pytestmark = pytest.mark.medium
@@ -375,3 +375,18 @@ def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_dis
     settle(bank)
     assert values(bank, added) == {None}
     assert (bank.ask(bank.first, "SET", "a", 1), bank.ask(bank.first, "WAIT", 2, 1000)) == (b"OK", 2)
+
+
+@with_histories
+@pytest.mark.parametrize("out_after", [600, 3])
+def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(feature_level, out_after):
+    cluster = sharded(f"raft.out_after={out_after}")
+    for_each_key(cluster.client(1), "SET", 1000)
+    cluster.run(0.1)
+    fail_over(cluster, 3)
+    restart(cluster, 3, durable=False)
+    cluster.run(8.0)
+    assert for_each_key(cluster.client(3), "INCR") == {1}
+    restart(cluster, 3, durable=True)
+    settle(cluster)
+    assert values(cluster) == {b"1000"}

@@ -417,3 +417,51 @@ def test_the_old_primary_keeps_its_slots_if_all_replicas_have_served_them_during
     bank.heal()
     bank.run(3.0)
     await_balances(bank, [70, 125, 105])
+
+
+def hand_over_in_a_plan(bank):
+    """Drain the primary, which does not see the end of the plan yet."""
+    lead_from(bank, bank.third)
+    drain(bank, bank.first)
+    bank.wait(lambda: replication(bank, bank.first).replicator.ring.committed.pending, step=0.0005)
+    bank.world.log.lagging.add(bank.first)
+    bank.wait(lambda: primary_at(bank, bank.second) == bank.second)
+
+
+@both
+def test_a_node_that_a_plan_has_drained_gets_a_failover_if_it_dies_during_its_handover(sharding):
+    bank = Bank(sharding, "replication.repair_interval=60")
+    merged = merged_slots(bank)
+    hand_over_in_a_plan(bank)
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.run(0.1)
+    bank.kill(bank.first)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    assert (bank.balances(bank.second), merged) == ([70, 125, 105], [])
+
+
+@both
+def test_a_failover_waits_for_the_writes_that_the_failed_node_had_yet_to_pass_on(sharding):
+    bank = Bank(sharding, "replication.repair_interval=60")
+    lead_from(bank, bank.third)
+    step_down(bank, bank.first)
+    assert bank.successor() == bank.second
+    bank.run(0.5)
+    acting, third = replication(bank, bank.second).replicator, replication(bank, bank.third)
+    acting.feeds[bank.third].window.max_count = 0
+    acting.poke()
+    bank.transfer(bank.second, 0, 1, 30)
+    with patch.object(Failover, "pass_on"):
+        replication(bank, bank.first).groups.start()
+        bank.wait(
+            lambda: primary_at(bank, bank.first) == bank.first and not replication(bank, bank.first).groups.succeeds(bank.second)
+        )
+    bank.kill(bank.first)
+    bank.wait(lambda: third.failover.pending, step=0.0005)
+    bank.run(0.3)
+    assert third.failover.pending
+    acting.feeds[bank.third].window.max_count = 200
+    acting.poke()
+    bank.wait(lambda: not third.failover.pending, step=0.0005)
+    assert bank.balances(bank.third) == [70, 130, 100]

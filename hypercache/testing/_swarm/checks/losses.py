@@ -145,6 +145,9 @@ class Losses:
             return False
         for outage in self.timeline.outages:
             unusable = outage.crashed.union(absent if outage.end == inf else ())
+            if store.incarnation and outage.crashed:
+                # A node that was down when the store was created cannot prove that it has acknowledged nothing.
+                unusable.update(*(each.conditions.dead | each.conditions.stopped for each in outage.moments))
             if any(2 * len(each.behind & unusable) >= store.replicas for each in outage.moments):
                 return True
         return False
