@@ -164,12 +164,14 @@ class CopyGate:
         own, primary = copies.table.at(slot), copies.placement.primary(slot)
         if own.role is Role.BRANCH and node_id != primary:
             return True
+        own_id = self._ring.committed.own_id
         if own.is_attached:
-            return False
+            # A missing key may have been dropped. Members would refuse its deletion, and all changes behind it.
+            return own.role is Role.FOLLOWER and own_id not in self._ring.committed.live and not store.last_stamp(key)
         report = self._reports.get(primary)
         theirs = NO_COPY if report is None else report.copies.of(store.name).at(slot)
         # After a failure of this node, the primary's report may be from before the failover.
-        has_failed = self._has_failed(self._ring.committed.own_id)
+        has_failed = self._has_failed(own_id)
         is_refused = has_failed or own.role is Role.BRANCH or (report is not None and not theirs.accepts_writes_of(own))
         if theirs.role is Role.PRIMARY and theirs.replaces(own) and not self._copies.is_settled and self._copies.is_one_way(store):
             # A missing key may have been dropped.

@@ -390,3 +390,20 @@ def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(fea
     restart(cluster, 3, durable=True)
     settle(cluster)
     assert values(cluster) == {b"1000"}
+
+
+def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches_up():
+    cluster = sharded()
+    fail_over(cluster, 3)
+    for key in KEYS:
+        cluster.ask(3, "SET", f"{{{key}}}", "stale")
+    replication = cluster.node(3).sharding.replication
+    feed = replication.replicator.feeds[1]
+    window, feed.window.max_count = feed.window.max_count, 0
+    with patch.object(Copies, "is_complete", lambda _: False):
+        cluster.heal()
+        cluster.wait(lambda: not replication.copies.is_unattached())
+        assert feed.outbox.count
+        feed.window.max_count = window
+        replication.replicator.poke()
+        cluster.wait(lambda: feed.is_in_sync, 2)
