@@ -206,13 +206,21 @@ class Failover:
                     self._begin(node_id, view)
                 elif self._has_histories():
                     self._stepped_down[node_id] = view
-            for node_id in (after.live - before.live) & self._inbound.by_node.keys():
-                if not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
-                    self._inbound.by_node[node_id].rejoined()
+            for node_id in after.live - before.live:
+                self._on_in_sync(node_id, before)
         else:
             self._stepped_down.clear()
             for stream in self._inbound.by_node.values():
                 stream.forget_received()
+
+    def _on_in_sync(self, node_id: int, before: View) -> None:
+        """Prepare a member's failover. It may fail before its first unit has arrived."""
+        link = self._replicator.link_to(node_id)
+        stream = self._inbound.by_node.get(node_id)
+        if stream is None and link is not None and self._has_histories():
+            stream = self._inbound.of(link)
+        if stream is not None and not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
+            stream.rejoined()
 
     def on_branch(self) -> None:
         """Record that this node has made a branch."""

@@ -465,3 +465,23 @@ def test_a_failover_waits_for_the_writes_that_the_failed_node_had_yet_to_pass_on
     acting.poke()
     bank.wait(lambda: not third.failover.pending, step=0.0005)
     assert bank.balances(bank.third) == [70, 130, 100]
+
+
+@both
+def test_a_new_primary_gets_a_failover_although_no_replica_has_a_unit_of_it(sharding):
+    bank = Bank(sharding)
+    lead_from(bank, bank.third)
+    step_down(bank, bank.first)
+    bank.run(1.0)
+    bank.stall(bank.second, bank.third)
+    for number in (bank.second, bank.third):
+        del replication(bank, number).inbound.by_node[bank.first]
+    merged = merged_slots(bank)
+    replication(bank, bank.first).groups.start()
+    await_in_sync(bank, bank.first)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.kill(bank.first, durable=True)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(bank.first)
+    await_balances(bank, [100, 95, 105])
+    assert not merged
