@@ -32,7 +32,7 @@ _STUB_MARK: Final = "hypercache stub"
 
 
 class Listener(Protocol):
-    """Is told of the calls of a watched function."""
+    """Receives the calls of a watched function."""
 
     def __call__(self, received: dict[object, Any], *, is_own: bool) -> None:
         """``received`` has the arguments by name, and those in ``*args`` by index.

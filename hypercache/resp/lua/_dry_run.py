@@ -19,7 +19,7 @@ MAY_CHANGE: Final = error("MAYCHANGE the commands may change data, and did not r
 
 
 def is_predictable(entry: Command) -> bool:
-    """Return whether a dry run can tell if a command changes data."""
+    """Return whether a dry run can determine if a command changes data."""
     return not (entry.answers_later or entry.between_nodes) and (entry.runs_script or entry.only_runs or not entry.may_write)
 
 

@@ -34,7 +34,7 @@ CHANNEL: Final = b"__redis__:invalidate"
 """The channel on which RESP2 clients receive redirected invalidations."""
 
 REPLACED_STORE: Final = b"\0store:"
-"""Precedes a store's name in the channel of the message that tells a proxy of its replaced content."""
+"""Precedes a store's name in the channel of the message that notifies a proxy of its replaced content."""
 
 _OLDEST_COUNT: Final = 1024
 """Number of eviction candidates fetched at a time."""

@@ -1,4 +1,4 @@
-"""What the clients have sent and received, and what the checks say about it."""
+"""The clients' requests and replies, and the violations in them."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ _INTERVAL_SECONDS: Final = 0.09
 
 _BURST_COUNT: Final = 16
 _RECONNECT_SECONDS: Final = 0.005
-_REST_SECONDS: Final = 10.0
+_PAUSE_SECONDS: Final = 10.0
 _FILLERS_COUNT: Final = 25
 """So many fillers exceed the memory limit."""
 
@@ -143,18 +143,18 @@ class Load:
 
     def _send(self, group: Workload, machine: Machine[Any], *, is_write: bool, retires: bool) -> None:
         if self.is_running and self.can_use(machine, group.store):
-            is_resting = self._world.clock.seconds() < group.rests_until
-            (self.write if is_write and not is_resting else self.read)(group, machine)
+            is_paused = self._world.clock.seconds() < group.paused_until
+            (self.write if is_write and not is_paused else self.read)(group, machine)
         if retires and group in self._active:
             self._retire(group)
 
     def _retire(self, group: Workload) -> None:
-        """Stop writing a group, so that no write hides the effect of a fault. One that cannot be replaced only rests."""
+        """Stop writing a group, so that no write hides the effect of a fault. One that cannot be replaced is only paused."""
         now = self._world.clock.seconds()
         if not group.needs_own_store:
             self._active[self._active.index(group)] = self.new_group(type(group), group.store)
-        elif now > group.rests_until:
-            group.rests_until = now + _REST_SECONDS
+        elif now > group.paused_until:
+            group.paused_until = now + _PAUSE_SECONDS
 
     def _any_machine(self) -> Machine[Any]:
         machines: list[Machine[Any]] = [*self._world.hosts.values(), *self._world.proxies.values()]

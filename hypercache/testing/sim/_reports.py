@@ -1,4 +1,4 @@
-"""What a simulation reports: its statistics, its events and its failure."""
+"""The statistics, events and failure of a simulation."""
 
 from __future__ import annotations
 

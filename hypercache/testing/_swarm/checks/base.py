@@ -1,4 +1,4 @@
-"""What the checks after the faults have in common."""
+"""The base class of the checks after the faults."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ class Timeline:
         self.outages: list[Outage] = []
         self.full_until = -inf  # before this time, a replica may refuse writes for lack of memory
         self._recovered_at: dict[int, float] = {}
-        self._calm_at = -inf
+        self._outage_ends_at = -inf
 
     @property
     def current(self) -> Outage | None:
@@ -102,12 +102,12 @@ class Timeline:
         self._recovered_at.update(dict.fromkeys(failed if has_majority else behind, recovered_at))
         moment = Moment(time, conditions, failed, failed if has_majority else nodes, behind)
         if moment.separated:
-            self._calm_at = recovered_at
+            self._outage_ends_at = recovered_at
         if not self.moments or (self.moments[-1].conditions, self.moments[-1].behind) != (conditions, behind):
             self.moments.append(moment)
-            if time < self._calm_at:
+            if time < self._outage_ends_at:
                 self._extend_outage(moment, has_majority=has_majority)
-        if self.current is not None and time >= self._calm_at:
+        if self.current is not None and time >= self._outage_ends_at:
             self.current.end = time
 
     def replicated_at(self, time: float) -> float:

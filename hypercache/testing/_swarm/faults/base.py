@@ -1,4 +1,4 @@
-"""What all faults and operator actions have in common."""
+"""The base class of faults and operator actions."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What clients do, and what they must see. `hypercache.testing._swarm.load` lists the workloads."""
+"""The clients' requests and their rules. `hypercache.testing._swarm.load` lists the workloads."""

@@ -1,4 +1,4 @@
-"""What all workloads have in common."""
+"""The base class of workloads."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Workload(ABC):
         self.key = name if self.is_plain else f"{{{name}}}"
         self.writes: list[Request] = []
         self.reads: list[Request] = []
-        self.rests_until = 0.0  # it is only read before this time
+        self.paused_until = 0.0  # it is only read before this time
         self.random = rng
         self._losses = losses
 
