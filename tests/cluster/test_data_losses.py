@@ -104,5 +104,6 @@ def test_missing_links_count_at_level_5_only_to_members_that_share_a_slot(shares
     monkeypatch.setattr(ControlPlane, "_linked_members", lambda own: [each for each in links(own) if each.node_id not in hidden])
     cluster.kill(6)
     cluster.start(6)
+    monkeypatch.setattr(cluster.node(6).control._reconciler, "_is_linked", lambda node_id: node_id == 6 or node_id not in hidden)
     cluster.wait(lambda: cluster.state.members[6].synced_boot == 2)
     assert (len(hidden), settled_losses(cluster)) == (3, shares_slots)
