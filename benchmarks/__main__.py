@@ -15,6 +15,7 @@ from benchmarks.processes import ENDED
 from benchmarks.report import Measurement, Row, machine, print_figures, print_table
 
 NAMES = (
+    "full-cache",
     "commands",
     "deployments",
     "safe_writes",
@@ -55,7 +56,11 @@ NAMES = (
 )
 
 # The programs in this folder that run as scripts would import a json.py instead of the standard library's.
-_MODULES = {"json": "json_documents"}
+_MODULES = {"json": "json_documents", "full-cache": "full_cache"}
+
+
+def _numbers(text: str) -> list[int]:
+    return [click.IntRange(1)(word) for word in text.split(",") if word]
 
 
 @click.command()
@@ -64,8 +69,8 @@ _MODULES = {"json": "json_documents"}
     "--rounds",
     type=click.IntRange(1),
     help="Rounds per median.  "
-    "[default: 5; commands, deployments, external_replicas, restart, safe_writes, standby, transfer, workers 3; eviction 15; "
-    "failover, false_failovers, fragmentation, pauses, --quick 1]",
+    "[default: 5; commands, deployments, external_replicas, full-cache, restart, safe_writes, standby, transfer, workers 3; "
+    "eviction 15; failover, false_failovers, fragmentation, pauses, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -80,7 +85,7 @@ _MODULES = {"json": "json_documents"}
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers).",
+    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers, full-cache).",
 )
 @click.option(
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
@@ -88,7 +93,8 @@ _MODULES = {"json": "json_documents"}
 @click.option("--capacity", type=click.FloatRange(0, 1, min_open=True), default=0.1, help="The share of keys that fit (eviction).")
 @click.option("--scale", type=click.FloatRange(0, min_open=True), default=1, help="A factor for the amount of data (transfer).")
 @click.option("--size", type=click.IntRange(1000), help="The number of keys or members (pauses).  [default: 1000000]")
-@click.option("--nodes", default="", help="The numbers of nodes, such as 3,12 (cluster_size).")
+@click.option("--nodes", default="", help="The numbers of nodes, such as 3,12 (cluster_size, full-cache).")
+@click.option("--memory", default="", help="The memory limits of a node in MB (full-cache).  [default: 64,1024]")
 def main(
     names: tuple[str, ...],
     rounds: int | None,
@@ -104,6 +110,7 @@ def main(
     scale: float,
     size: int | None,
     nodes: str,
+    memory: str,
 ) -> None:
     """Measure HyperCache, as ratios against a peer in the same run on this machine."""
     chosen = [name for name in names if name in NAMES]
@@ -115,13 +122,14 @@ def main(
     options: dict[str, dict[str, Any]] = {
         "commands": selection | {"seconds": seconds},
         "blocked": {"only": selection["only"]},
-        "cluster_size": {"only": selection["only"], "nodes": [int(count) for count in nodes.split(",") if count]},
+        "cluster_size": {"only": selection["only"], "nodes": _numbers(nodes)},
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "failover": {"only": selection["only"]},
         "false_failovers": {"only": selection["only"], "seconds": seconds},
         "fragmentation": {"only": selection["only"]},
+        "full-cache": {"only": selection["only"], "nodes": _numbers(nodes), "megabytes": _numbers(memory), "seconds": seconds},
         "pauses": {"only": selection["only"], "size": size},
         "peers": selection,
         "restart": {"only": selection["only"]},

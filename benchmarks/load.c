@@ -16,11 +16,8 @@
    key. A run of 16 % is a number that is higher in each request, and in each run with a higher SEED. Each connection sends a batch of
    DEPTH requests, and the next batch when all are answered and PAUSE_US have passed. SIGTERM ends the run early. */
 
-#include <arpa/inet.h>
-#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <netinet/tcp.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -31,9 +28,10 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "load.h"
+
 enum { REQUEST_MAX_BYTES = 1 << 21, KEY_BYTES = 16, LINE_MAX_BYTES = 512, READ_BYTES = 1 << 18, EVENTS_COUNT = 256 };
 enum { TICK_MAX_US = 10 * 1000, SILENCE_MAX_MS = 300 * 1000, RUN_MAX_SECONDS = 900, SERVERS_MAX_COUNT = 16 };
-enum { SSL_CTRL_SET_GROUPS_LIST = 92 };
 
 struct connection {
     int socket;
@@ -44,14 +42,6 @@ struct connection {
     char partial[LINE_MAX_BYTES];
     double sent_at, busy_at;
 };
-
-/* OpenSSL is loaded at run time, so that building this program needs no headers for it. */
-static void *(*TLS_client_method)(void), *(*SSL_CTX_new)(void *), *(*SSL_new)(void *), *(*SSL_get1_session)(void *);
-static int (*SSL_set_fd)(void *, int), (*SSL_set_session)(void *, void *), (*SSL_session_reused)(void *);
-static int (*SSL_connect)(void *), (*SSL_shutdown)(void *), (*SSL_read)(void *, void *, int), (*SSL_write)(void *, const void *, int);
-static long (*SSL_CTX_ctrl)(void *, int, long, void *);
-static void (*SSL_free)(void *), (*SSL_SESSION_free)(void *);
-static void *tls_context, *tls_session;
 
 static char *batch; /* the request, DEPTH times */
 static size_t batch_bytes, request_bytes;
@@ -72,43 +62,6 @@ static void stop(int signal) {
     stopped = 1;
 }
 
-static void fail(const char *what, const char *why) {
-    fprintf(stderr, "%s: %s\n", what, why);
-    exit(1);
-}
-
-static void load_openssl(void) {
-    const char *names[] = {"libssl.so.3", "libssl.so.4", "libssl.so.1.1"};
-    void *library = NULL;
-    for (size_t i = 0; !library && i < sizeof names / sizeof *names; i++) library = dlopen(names[i], RTLD_NOW);
-    if (!library) fail("TLS", "libssl is not installed");
-#define LOAD(name) \
-    if (!(*(void **)&name = dlsym(library, #name))) fail("libssl lacks a function", #name)
-    LOAD(TLS_client_method);
-    LOAD(SSL_CTX_new);
-    LOAD(SSL_CTX_ctrl);
-    LOAD(SSL_new);
-    LOAD(SSL_get1_session);
-    LOAD(SSL_set_fd);
-    LOAD(SSL_set_session);
-    LOAD(SSL_session_reused);
-    LOAD(SSL_connect);
-    LOAD(SSL_shutdown);
-    LOAD(SSL_read);
-    LOAD(SSL_write);
-    LOAD(SSL_free);
-    LOAD(SSL_SESSION_free);
-    if (!(tls_context = SSL_CTX_new(TLS_client_method()))) fail("TLS", "cannot create a context");
-    /* The key exchange is most of a handshake, so it must not depend on the preferences of this machine or of the server. */
-    if (!SSL_CTX_ctrl(tls_context, SSL_CTRL_SET_GROUPS_LIST, 0, "X25519")) fail("TLS", "libssl lacks X25519");
-}
-
-static double seconds_of(clockid_t clock) {
-    struct timespec now;
-    if (clock_gettime(clock, &now)) fail("the server's clock", strerror(errno));
-    return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
-}
-
 static double server_cpu_seconds(void) {
     double total = 0;
     for (int i = 0; i < servers_count; i++) total += seconds_of(server_clocks[i]);
@@ -125,11 +78,6 @@ static double settled_cpu_seconds(void) {
 static double busy_seconds(void) {
     char text[LINE_MAX_BYTES] = "";
     return measures_busy && pread(schedstat, text, sizeof text - 1, 0) > 0 ? atof(text) * 1e-9 : 0;
-}
-
-static int compare_floats(const void *a, const void *b) {
-    float left = *(const float *)a, right = *(const float *)b;
-    return (left > right) - (left < right);
 }
 
 /* Counts the replies in the received bytes, for RESP and for memcached's meta commands. */
@@ -172,13 +120,7 @@ static int read_replies(struct connection *conn) {
 
 static void send_all(struct connection *conn, const char *data, size_t size, long replies) {
     conn->awaited = replies;
-    while (size) {
-        ssize_t sent = conn->ssl ? SSL_write(conn->ssl, data, (int)size) : send(conn->socket, data, size, 0);
-        if (sent < 0 && errno == EINTR) continue;
-        if (sent <= 0) fail("the server", strerror(errno));
-        data += sent;
-        size -= (size_t)sent;
-    }
+    write_all(conn->socket, conn->ssl, data, size);
 }
 
 static void shuffle(uint64_t state) {
@@ -210,21 +152,10 @@ static void prepare_batch(void) {
 }
 
 static void open_connection(struct connection *conn) {
-    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
-    address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = conn};
-    int yes = 1;
-    conn->socket = socket(AF_INET, SOCK_STREAM, 0);
-    if (conn->socket < 0 || connect(conn->socket, (void *)&address, sizeof address)) fail("connect", strerror(errno));
-    setsockopt(conn->socket, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+    conn->socket = connect_to(port);
+    conn->ssl = start_tls(conn->socket);
     epoll_ctl(poller, EPOLL_CTL_ADD, conn->socket, &event);
-    if (tls_context) {
-        if (!(conn->ssl = SSL_new(tls_context))) fail("load", "out of memory");
-        SSL_set_fd(conn->ssl, conn->socket);
-        if (tls_session) SSL_set_session(conn->ssl, tls_session);
-        if (SSL_connect(conn->ssl) != 1) fail("TLS", "the handshake failed");
-        if (tls_session && !SSL_session_reused(conn->ssl)) fail("TLS", "the server did not resume the session");
-    }
     long replies = 0;
     for (const char *ptr = login; *ptr; ptr++) replies += *ptr == '*' && (ptr == login || ptr[-1] == '\n');
     if (!replies) return;

@@ -160,7 +160,7 @@ def _start(
     text = encoded(request, server.name)
     assert text, f"{server.name} has no {request}"
     replies = request.count(";") + 1
-    words = [_program(), *options, pids, server.port, connections, depth, count, keys, next(_seeds), pause_us, replies]
+    words = [compiled("load"), *options, pids, server.port, connections, depth, count, keys, next(_seeds), pause_us, replies]
     command = pinned(CLIENT_CORE, [str(word) for word in words])
     with tempfile.TemporaryFile() as file:
         file.write(text.encode("latin-1"))
@@ -181,13 +181,13 @@ def _finish(process: subprocess.Popen[bytes]) -> Result:
 
 
 @cache
-def _program() -> Path:
-    """Compile the client into a temporary directory that is removed at exit."""
+def compiled(name: str) -> Path:
+    """Compile a client into a temporary directory that is removed at exit."""
     directory = tempfile.TemporaryDirectory()
     atexit.register(directory.cleanup)
-    program = Path(directory.name) / "load"
+    program = Path(directory.name) / name
     compiler = shutil.which("cc")
-    source = Path(__file__).with_suffix(".c")
-    if not compiler or subprocess.run([compiler, "-O2", "-o", program, source, "-ldl"], check=False).returncode:
+    source = Path(__file__).with_name(f"{name}.c")
+    if not compiler or subprocess.run([compiler, "-O2", "-o", program, source, "-ldl", "-lm"], check=False).returncode:
         raise SystemExit("The client of this benchmark is written in C and needs a compiler (cc; Debian: gcc libc6-dev).")
     return program

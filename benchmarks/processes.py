@@ -42,12 +42,34 @@ class Server:
         self.port = port
         self.cluster_port = cluster_port
         self.pid = process.pid
+        self._popen = process
         self._process = psutil.Process(process.pid)
 
     def cpu_seconds(self) -> float:
         """Return the CPU time that all threads of the process have used, to the nanosecond."""
         # This is the clock id that clock_getcpuclockid() returns on Linux. /proc/PID/stat has only 10 ms resolution.
         return time.clock_gettime((~self.pid << 3) | 2)
+
+    def children_cpu_seconds(self) -> float:
+        """Return the CPU time of its running and finished child processes, such as those that rewrite an AOF."""
+        times = self._process.cpu_times()
+        total = float(times.children_user + times.children_system)
+        for child in self._process.children():
+            with contextlib.suppress(psutil.NoSuchProcess):
+                total += sum(child.cpu_times()[:2])
+        return total
+
+    def kill(self) -> None:
+        """Kill the process and its children, as the failure of a machine does."""
+        with contextlib.suppress(psutil.NoSuchProcess):
+            for each in (self._process, *self._process.children()):
+                each.kill()
+        self._popen.wait()
+
+    def stop(self) -> None:
+        """Send SIGTERM, and wait until the process has exited."""
+        self._popen.terminate()
+        wait_for(lambda: self._popen.poll() is not None, f"the exit of {self.name}")
 
     def is_runnable(self) -> bool:
         """Return whether the main thread runs, or waits for a core."""
