@@ -80,10 +80,6 @@ class System(ABC):
         """Return the number of keys, without their copies."""
 
     @abstractmethod
-    def limit_memory(self, node_bytes: int, policy: str) -> None:
-        """Set the memory limit of each node, and the eviction policy. The system must be empty."""
-
-    @abstractmethod
     def take_down(self, server: Server, *, is_planned: bool = False) -> None:
         """Kill or stop the node of a server, and wait until all slots have a primary again."""
 
@@ -120,10 +116,6 @@ class Ours(System):
     def keys_count(self) -> int:
         """Ask one node, which answers for all."""
         return int(self.ask(self.servers()[0], "DBSIZE"))
-
-    def limit_memory(self, node_bytes: int, policy: str) -> None:
-        """Use CONFIG SET, which applies to all nodes."""
-        self.ask(self.servers()[0], "CONFIG", "SET", "maxmemory", node_bytes, "maxmemory-policy", policy)
 
     def take_down(self, server: Server, *, is_planned: bool = False) -> None:
         """Leave the failover to the cluster."""
@@ -200,8 +192,8 @@ class Peer(System):
         """Ask each primary."""
         return sum(self.ask(each, "DBSIZE") for each in set(self.primaries()))
 
-    def limit_memory(self, node_bytes: int, policy: str) -> None:
-        """Use LRU for every policy. A node's processes share the room for keys that a single process would have."""
+    def limit_memory(self, node_bytes: int) -> None:
+        """Set the limit of each node, with LRU. A node's processes share the room for keys that a single process would have."""
         per_node = min(len(self._shards), self._copies_count)
         empty_bytes = self.ask(self._primary_of(0), "INFO", "memory")["used_memory_startup"]
         self._limits = {

@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from benchmarks import load
-from benchmarks.cache_systems import COPIES_COUNT, SHARDINGS, SYSTEMS, chosen_parts, compared, peer_name, start, until_failure
+from benchmarks.cache_systems import COPIES_COUNT, SHARDINGS, SYSTEMS, Peer, chosen_parts, compared, peer_name, start, until_failure
 from benchmarks.setups import Setup
 
 if TYPE_CHECKING:
@@ -121,7 +121,6 @@ def run(
 
 
 def _measure(case: Case, names: Sequence[str], rounds: int, seconds: float, *, kills: bool) -> Iterator[Row]:
-    patience = max(_PATIENCE_MIN_SECONDS, case.megabytes * _PATIENCE_SECONDS_PER_MB)
     seeds = itertools.count(1)
 
     def phase(label: str) -> Iterator[Row]:
@@ -131,7 +130,7 @@ def _measure(case: Case, names: Sequence[str], rounds: int, seconds: float, *, k
         return _rows(label, systems, turns)
 
     with ExitStack() as stack:
-        systems = {name: start(name, case.setup, stack, patience, peer_shards=case.shards_count) for name in names}
+        systems = {name: _start(case, name, stack) for name in names}
         yield _errors_row(f"{case}, warm-up", {name: [_warm_up(case, system)] for name, system in systems.items()})
         for name, system in systems.items():
             processes = ", ".join(f"{each.pid} (port {each.port})" for each in system.servers())
@@ -146,8 +145,16 @@ def _measure(case: Case, names: Sequence[str], rounds: int, seconds: float, *, k
         yield from phase(f"{case}, after the return")
 
 
+def _start(case: Case, name: str, stack: ExitStack) -> System:
+    patience = max(_PATIENCE_MIN_SECONDS, case.megabytes * _PATIENCE_SECONDS_PER_MB)
+    settings = f"memory.maxmemory={case.megabytes}mb", f"memory.policy={case.policy}"
+    system = start(name, case.setup, stack, patience, *settings, peer_shards=case.shards_count)
+    if isinstance(system, Peer):
+        system.limit_memory(case.megabytes << 20)
+    return system
+
+
 def _warm_up(case: Case, system: System) -> Turn:
-    system.limit_memory(case.megabytes << 20, case.policy)
     turn = _run_client(case, system, 0, round(case.capacity_megabytes * _WARM_UP_OPERATIONS_PER_MB), math.inf)
     if not any(system.ask(each, "INFO", "stats")["evicted_keys"] for each in system.servers()):
         raise SystemExit(f"no key was evicted during the warm-up. {turn.first_error}")
