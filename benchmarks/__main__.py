@@ -16,6 +16,7 @@ from benchmarks.report import Measurement, Row, machine, print_figures, print_ta
 
 NAMES = (
     "full-cache",
+    "large-cache",
     "commands",
     "deployments",
     "safe_writes",
@@ -56,7 +57,7 @@ NAMES = (
 )
 
 # The programs in this folder that run as scripts would import a json.py instead of the standard library's.
-_MODULES = {"json": "json_documents", "full-cache": "full_cache"}
+_MODULES = {"json": "json_documents", "full-cache": "full_cache", "large-cache": "large_cache"}
 
 
 def _numbers(text: str) -> list[int]:
@@ -70,7 +71,7 @@ def _numbers(text: str) -> list[int]:
     type=click.IntRange(1),
     help="Rounds per median.  "
     "[default: 5; commands, deployments, external_replicas, full-cache, restart, safe_writes, standby, transfer, workers 3; "
-    "eviction 15; failover, false_failovers, fragmentation, pauses, --quick 1]",
+    "eviction 15; failover, false_failovers, fragmentation, large-cache, pauses, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -85,14 +86,16 @@ def _numbers(text: str) -> list[int]:
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers, full-cache).",
+    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers, full-cache, large-cache).",
 )
 @click.option(
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
 )
 @click.option("--capacity", type=click.FloatRange(0, 1, min_open=True), default=0.1, help="The share of keys that fit (eviction).")
 @click.option("--scale", type=click.FloatRange(0, min_open=True), default=1, help="A factor for the amount of data (transfer).")
-@click.option("--size", type=click.IntRange(1000), help="The number of keys or members (pauses).  [default: 1000000]")
+@click.option(
+    "--size", type=click.IntRange(1000), help="The number of keys or members.  [default: pauses 1000000; large-cache 2000000]"
+)
 @click.option("--nodes", default="", help="The numbers of nodes, such as 3,12 (cluster_size, full-cache).")
 @click.option("--memory", default="", help="The memory limits of a node in MB (full-cache).  [default: 64,1024]")
 def main(
@@ -130,6 +133,7 @@ def main(
         "false_failovers": {"only": selection["only"], "seconds": seconds},
         "fragmentation": {"only": selection["only"]},
         "full-cache": {"only": selection["only"], "nodes": _numbers(nodes), "megabytes": _numbers(memory), "seconds": seconds},
+        "large-cache": {"only": selection["only"], "size": size, "seconds": seconds},
         "pauses": {"only": selection["only"], "size": size},
         "peers": selection,
         "restart": {"only": selection["only"]},
