@@ -173,6 +173,10 @@ TOMBSTONE_SETTLE_SECONDS: Final = 60.0
 
 DATABASES_COUNT: Final = 16
 STORES_MAX_COUNT: Final = 256
+# A full cache keeps two generations of its latest removals in place of tombstones. At this size, a new one replaces the older.
+RECENT_REMOVALS_MAX_BYTES: Final = 4 * MIB
+# The primaries evict for a node once less than 1/N of its memory limit is free.
+MEMORY_HEADROOM_SHARE: Final = 128
 TOMBSTONES_MAX_COUNT: Final = 1_000_000
 TOMBSTONE_TTL_SECONDS: Final = 24 * 3600.0
 # A version vector keeps this many nodes: those that wrote last.

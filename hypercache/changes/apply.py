@@ -10,6 +10,7 @@ from hypercache.changes.record_batches import apply_records
 from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
 from hypercache.changes.version_vectors import Version
+from hypercache.core import COMPILED
 from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
@@ -120,11 +121,15 @@ class TargetKeyspace(Protocol):
         ...
 
     def evict_for_replica(self, store: Any) -> bool:
-        """Free memory for a replica record. Returns False if its primary has to evict instead."""
+        """Return whether memory use is within the reserve for replica records."""
         ...
 
     def fits_without_eviction(self, store: Any, size: int) -> bool:
-        """Return True if ``size`` bytes of replica records fit without a memory check per record."""
+        """Return True if ``size`` bytes of replica records fit, and no key has to be evicted for them."""
+        ...
+
+    def takes_copies(self, store: Any, size: int) -> bool:
+        """Return True if a store takes ``size`` bytes of replica records without a memory check per record."""
         ...
 
 
@@ -226,6 +231,12 @@ class Applier:
         except MalformedMessageError:
             return REFUSED
 
+    def apply_synced(self, message: SlotRecords, now_ms: int) -> ReplicateResponse:
+        """Like `apply_records`, but in the compiled core as far as possible."""
+        if not COMPILED:
+            return self.apply_records(message, now_ms)
+        return self._apply_batch(ReplicateData(_RECORDS, 0, message.store, b"", message.encode_payload()), now_ms, reserved=False)
+
     def open_batch(
         self, name: str, size: int, now_ms: int
     ) -> tuple[TargetStore, int, Callable[[Any], bool] | None] | ReplicateResponse:
@@ -239,7 +250,7 @@ class Applier:
             return store
         keyspace = self.keyspace
         # A record needs less memory than twice its encoded size.
-        has_room = None if keyspace.fits_without_eviction(store, 2 * size) else keyspace.evict_for_replica
+        has_room = None if keyspace.takes_copies(store, 2 * size) else keyspace.evict_for_replica
         return store, now_ms + self._skew_max_ms, has_room
 
     def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:

@@ -30,7 +30,7 @@ _RECORD_MIN_BYTES: Final = 32
 
 
 def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: int) -> ReplicateResponse:
-    """Return DONE if all parts can be applied now, or else the refusal. May evict this node's own keys to make room.
+    """Return DONE if all parts can be applied now, or else the refusal.
 
     ``latest_ms`` is the latest stamp time in the unit.
     """
@@ -54,7 +54,6 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
     try:
         if not _reserve(keyspace, by_store):
             return applier.full_response()
-        # After the eviction, which may have removed a base.
         forecast = Forecast()
         fits = all(_is_applicable(applier, stores[part.message.store], part, forecast) for part in _in_order(parts))
     except MalformedMessageError:
@@ -110,10 +109,10 @@ def _is_applicable(applier: Applier, store: Any, part: Part, forecast: Forecast)
 
 
 def _reserve(keyspace: Any, by_store: dict[Any, list[Part]]) -> bool:
-    """Make room for the amount by which the stores grow. A unit that frees memory always fits."""
+    """Return whether there is memory for a unit. A unit that frees memory always fits."""
     size = sum(len(message.key) + len(message.value) + _RECORD_BYTES for some in by_store.values() for message, _ in some)
     # A record needs less memory than twice its encoded size.
-    if all(keyspace.fits_without_eviction(store, 2 * size) for store in by_store):
+    if all(keyspace.takes_copies(store, 2 * size) for store in by_store):
         return True
     growth = {store: sum(_growth(keyspace, store, part) for part in some) for store, some in by_store.items()}
     total = sum(growth.values())

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from hypercache.limits import MIB
+
 # How long a reply that is synced to disk also waits for a replica, while large changes are in transit.
 BULK_WAIT_SECONDS: Final = 60.0
 # A node keeps the positions of a WAIT for its next query for this long, and for this many WAITs. Beyond that it captures new ones.
@@ -12,6 +14,12 @@ WAIT_FAILURES_MAX_COUNT: Final = 256
 # Remote eviction for a full replica: keys per event-loop iteration, and pending evictions per member and store.
 REMOTE_EVICTION_SLICE_COUNT: Final = 64
 REMOTE_EVICTION_MAX_COUNT: Final = 4096
+# A node that stays near a memory limit repeats its report this often. Members ignore a report after three such periods.
+MEMORY_REPORT_SECONDS: Final = 1.0
+# It waits this long for the responses before it reports again to the others.
+MEMORY_ROUND_SECONDS: Final = 0.1
+# It asks for this much more than it lacks, unless its headroom is smaller, and for at most four times as much in all.
+MEMORY_STEP_MAX_BYTES: Final = 2 * MIB
 
 ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 HANDOVER_MAX_SECONDS: Final = 3.0

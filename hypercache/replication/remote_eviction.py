@@ -48,7 +48,7 @@ class RemoteEviction:
         # Cache for the current view, by member and replication factor: this node's primary slots, and those of them that the member
         # holds. Reusing the same objects keeps the store's cached counts for them valid.
         self._view: View | None = None
-        self._shared: dict[tuple[int, View, int], tuple[bytes | bytearray, bytes]] = {}
+        self._shared: dict[tuple[int, View, int], tuple[bytes | bytearray, bytes | bytearray]] = {}
         self._reported: set[int] = set()
 
     def want(self, node_id: int, store: str, count: int) -> None:
@@ -93,7 +93,7 @@ class RemoteEviction:
 
     def _evict(self, node_id: int, store: Store, due: float, budget: int) -> tuple[int, float]:
         """Make room for ``due`` records of a store by up to ``budget`` evictions. Returns their number and what is still due."""
-        shared = partial(self._shared_with, node_id)
+        shared = partial(self.shared_with, node_id)
         # The member may have reached the store's own limit, against which evictions in other stores do not help.
         for victim in [store] if store.maxmemory else self._keyspace.least_valuable(shared):
             records_per_key = _record_bytes(victim) / _record_bytes(store) if victim.count and store.count else 1.0
@@ -103,7 +103,7 @@ class RemoteEviction:
                 return evicted, 0.0 if is_exhausted else due - evicted * records_per_key
         return 0, 0.0
 
-    def _shared_with(self, node_id: int, store: Store) -> bytes:
+    def shared_with(self, node_id: int, store: Store) -> bytes | bytearray:
         """Return 1 for each of this node's primary slots that the member holds or is about to hold."""
         view = self._ring.view
         if view is not self._view:
@@ -113,7 +113,8 @@ class RemoteEviction:
         known = self._shared.get((node_id, view, count))
         if known is not None and known[0] is owned:
             return known[1]
-        shared = (view.shared_with(node_id, count) & int.from_bytes(owned)).to_bytes(SLOTS)
+        flags = (view.shared_with(node_id, count) & int.from_bytes(owned)).to_bytes(SLOTS)
+        shared = owned if flags == owned else flags
         self._shared[node_id, view, count] = owned, shared
         return shared
 

@@ -12,6 +12,7 @@ from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.gate import CopyGate
+from hypercache.replication._copies.leftovers import Leftovers
 from hypercache.replication._copies.offers import OfferHandler
 from hypercache.replication._copies.own_writes import OwnWrites
 from hypercache.replication._copies.relay import Relay
@@ -21,6 +22,9 @@ from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication._legacy.switch import GateSwitch
 from hypercache.replication._limits import OFFER_SILENCE_SHARE
+from hypercache.replication._memory.caches import FullCaches
+from hypercache.replication._memory.primary import FullReplicas
+from hypercache.replication._memory.replica import MemoryReporter
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
@@ -36,7 +40,7 @@ from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import SyncHandler, sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import CopyReport, Offer, RecordsTaken
+from hypercache.wire.messages import CopyReport, MemoryReport, Offer, RecordsTaken
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -188,9 +192,8 @@ class Replication:
         self._add_gates(
             state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
         )
-        self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
-        self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies, self.own_writes)
-        self.gate.arriving.subscribe(self._replacement.make_way)
+        self._add_replacement(failover_after)
+        self._add_memory_control(wall)
         self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
         self.gate.on_merge.subscribe(self.lost_writes.merged)
         _, self.catching_up, self.handover = self.groups.sharded
@@ -237,6 +240,18 @@ class Replication:
             given_up=lambda: self.groups.given_up,
         )
 
+    def _add_replacement(self, failover_after: float) -> None:
+        self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
+        self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies, self.own_writes)
+        self.gate.arriving.subscribe(self._replacement.make_way)
+        self.anti_entropy.leftovers = Leftovers(self.replicator, self.copies, self.non_members)
+
+    def _add_memory_control(self, wall: Callable[[], float]) -> None:
+        self._full_caches = FullCaches(self.anti_entropy, self.copies, self.own_writes)
+        self._full_replicas = FullReplicas(self.anti_entropy)
+        self._full_replicas.evicting.subscribe(self._full_caches.on_evicting)
+        self._memory_reporter = MemoryReporter(self.anti_entropy, self.inbound, self._full_replicas, wall)
+
     def _has_failed(self) -> bool:
         return self.copies.has_failed() if self.copies.is_enabled else self.recorded_failovers.has_failed()
 
@@ -253,6 +268,7 @@ class Replication:
             ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, gate, self.non_members),
             SyncHandler(CopyReport, self.copies.reports.handle),
             SyncHandler(Offer, self._offers.handle),
+            SyncHandler(MemoryReport, self._full_replicas.handle),
             OneWayHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(
                 self.anti_entropy,
@@ -325,8 +341,16 @@ class Replication:
         self.groups.start()
         self.repair.start()
 
+    def maintain(self) -> None:
+        """Do the periodic checks. Call it several times per second."""
+        self.own_writes.maintain()
+        self._full_caches.update()
+        self._full_replicas.maintain()
+        self._memory_reporter.check()
+
     def stop(self) -> None:
         """Stop all synchronization."""
+        self._memory_reporter.stop()
         self.non_members.stop()
         self.copies.reports.stop()
         self.repair.stop()

@@ -124,7 +124,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
         cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain, data.sharding.losses.maintain
     )
     disks = data.sharding.watch_disks(control, cluster.port, cluster.routing.fence.confirm)
-    maintenance.tick.subscribe(disks.tick, data.sharding.replication.own_writes.maintain)
+    maintenance.tick.subscribe(disks.tick, data.sharding.replication.maintain)
     has_log_requests = cluster.consensus.gateway.is_busy
     drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
     services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance, disks), drain)

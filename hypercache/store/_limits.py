@@ -15,6 +15,8 @@ WATCHED_MISSING_MAX_BYTES: Final = 32 * MIB
 # A store with a storage tier remembers this many invalidated tags. All others count as invalidated at the time of the last one
 # that it dropped.
 INVALIDATED_TAGS_MAX_COUNT: Final = 10_000
+# With more records, the compiled table updates the digests of its slots with each write. That takes 256 KiB.
+RUNNING_DIGESTS_MIN_COUNT: Final = 1024
 # Combined digests that a store caches while it does not change.
 JOINT_DIGESTS_MAX_COUNT: Final = 256
 # For how long the tombstones prove to a new primary that a watched key has stayed missing. Later, EXEC aborts.

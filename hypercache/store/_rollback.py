@@ -37,6 +37,12 @@ def forget_slot_floors(store: Store, slots: Iterable[int]) -> None:
         store._tombstones.forget_marks_of(slot)
 
 
+def forget_removals(store: Store, keys: Iterable[bytes]) -> None:
+    """Accept records of any age for some keys that were removed without a tombstone."""
+    for key in keys:
+        store._tombstones.discard_removal(key)
+
+
 def reset(store: Store, floor: int, until: int) -> None:
     """Empty the store and give it a lower floor, unless its floor is later than ``until``."""
     if store.floor <= until:

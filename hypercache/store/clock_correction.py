@@ -29,6 +29,7 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
     anew = anew and not store.write_refusal
     # This call completes a pending lazy flush while its floor is still unchanged.
     store.slots_in_use()
+    store.keep_removals(limit, bool)
     slots = list(slots_in(store.nonempty_slots()))
     table.rewind_clock(table.now_ms << MS_SHIFT)
     store.floor = _backdate(store.floor, limit)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slot_of
 from hypercache.store._limits import EXPIRY_EVENTS_AT_ONCE_COUNT, EXPIRY_EVENTS_MAX_COUNT, EXPIRY_EVENTS_MAX_SECONDS
+from hypercache.store.replica import note_removal
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -95,5 +96,5 @@ def _publish(store: Store, key: bytes, stamp: int) -> None:
         store._events.happened(store, "x", "expired", key)
     # A record with an earlier stamp has come from another node since, because the expired one was a stale write.
     if store.dirty is not None and store.is_later(key, stamp + 1) and not store.table.stamp_of(key):
-        store._tombstones.bury(slot_of(key), key, stamp + 1)
+        note_removal(store, key, stamp + 1, had_deadline=True)
         store.dirty[key] = -(stamp + 1)

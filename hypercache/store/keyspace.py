@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import DATABASES_COUNT, EVICTION_SAMPLES_COUNT, STORES_MAX_COUNT, TOMBSTONES_MAX_COUNT
+from hypercache.limits import DATABASES_COUNT, EVICTION_SAMPLES_COUNT, MEMORY_HEADROOM_SHARE, STORES_MAX_COUNT, TOMBSTONES_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT, OPERATION_LOGS_MAX_BYTES
 from hypercache.store.defragmenter import Defragmenter
@@ -29,16 +29,14 @@ _MIN_RECORD_BYTES: Final = 32
 _RELEASE_STEPS: Final = 16
 """Freeing one flushed shard of a large store takes about as long as this many evictions."""
 
-_OWN_SHARE: Final = 16
+_SLACK_SHARE: Final = 16
+"""The copies of other nodes' keys may exceed a limit by 1/N before their primaries stop, and by 2/N before they are refused."""
 
 _OVERHEAD_SHARE: Final = 16
 """A store whose tombstones may use more than 1/N of the node's limit sheds them before any store loses keys."""
 
-_READ_ONLY_SHARE: Final = 16
-"""Read-only stores may exceed the node's limit by 1/N. One source node's writes can arrive before another one's evictions."""
-
 _ORIGIN_BYTES: Final = 16
-"""They may also exceed it by this much per key. A record of another node has that node's id, which can take the next size class."""
+"""Copies may also exceed it by this much per key. Each has its writer's node id, which can take the next size class."""
 
 
 def store_name(index: int) -> str:
@@ -80,6 +78,12 @@ class Keyspace:
         self._stand_ins: dict[str, Store] = {}  # what these numbers select while their store does not exist
         self.memory = new_memory()
         self.defragmenter = Defragmenter()
+        self.memory_changed: Listeners[[]] = Listeners()  # called if the limit changes, or copies arrive in a nearly full memory
+        # By store name, or `_NODE`: the most that a member with no higher limit holds. This node takes as much.
+        self.members_bytes: Mapping[str, int] = {}
+        self.spares_own_keys = False  # whether other primaries evict for the node's limit, because their keys are much older
+        self.has_older_members = False  # whether some primary evicts for this node only after a refusal, as before 0.7.0
+        self._caps: Mapping[str, int] = {}
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
         self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
@@ -456,8 +460,15 @@ class Keyspace:
     @maxmemory.setter
     def maxmemory(self, maxmemory: int) -> None:
         self._maxmemory = maxmemory
+        self.cap_writes(self._caps)
+        self.memory_changed()
+
+    def cap_writes(self, caps: Mapping[str, int]) -> None:
+        """Refuse the writes to each named store while the node uses more than some bytes, because a replica is full then."""
+        self._caps = caps
         if self.memory is not None:
-            self.memory.bound = -1 if self._fits_nothing else maxmemory
+            bound = min(filter(None, (self._maxmemory, *caps.values())), default=0)
+            self.memory.bound, self.memory.is_capped = -1 if self._fits_nothing else bound, bound != self._maxmemory
 
     @property
     def _fits_nothing(self) -> bool:
@@ -493,6 +504,9 @@ class Keyspace:
         Beyond that, each write evicts only as much as it adds, as in Redis, and `maintain` does the rest. Returns False if a
         limit is exceeded and nothing can be evicted, unless other nodes will evict for the excess (`_awaits_other_primaries`).
         """
+        while store.name in self._caps and self.used_bytes() > self._caps[store.name]:
+            if not self.free_garbage():
+                return False
         return self._evict_to_limits(store) or self._awaits_other_primaries(store)
 
     def _evict_to_limits(self, store: Store) -> bool:
@@ -506,35 +520,38 @@ class Keyspace:
         return not self.maxmemory or (self._enforce_limit(_NODE, self, self._evict_from_any) and not self._fits_nothing)
 
     def evict_for_replica(self, store: Store) -> bool:
-        """Free memory for a replica record. Returns False if its primary has to evict instead (consistency.md, rule 10).
+        """Return whether a store takes a member's changes of any size, as it does within the reserve (consistency.md, rule 10).
 
-        This node evicts its primary records for replica records only while they have their minimum share (`Store.has_own_share`).
-        Otherwise replica records must leave some memory free for them, unless keys of another store are worth less.
+        Beyond the reserve, this first frees what it can without losing a key.
         """
         if store.write_refusal:
             return self._reserve_read_only(0)
-        for owner in (store, self):
+        for name, owner in ((store.name, store), (_NODE, self)):
             limit = owner.maxmemory
-            if limit and owner.used_bytes() > limit - limit // _OWN_SHARE and not store.has_own_share():
-                if store.shed_tombstones():
-                    return True
-                if owner is store or not self._evict_before(store):
-                    return self._fits_without_plugins(store, 0, 0)
-        return self._evict_to_limits(store) or self._fits_without_plugins(store, 0, 0)
+            if limit and owner.used_bytes() > limit - limit // MEMORY_HEADROOM_SHARE:
+                self.memory_changed()
+                if self.has_older_members and store.has_victims and 1 in (store.owned or ()) and not store.has_own_share():
+                    # This node would evict all its own keys first.
+                    return False
+                allowance = limit // _SLACK_SHARE + max(0, self.members_bytes.get(name, 0) - limit)
+                while self.room_for_copies(owner) + allowance < 0:
+                    if not self.free_garbage(owner):
+                        return False
+        return True
+
+    def room_for_copies(self, owner: Keyspace | Store) -> int:
+        """Return how many bytes the primaries may still add under the limit of a store or of the node. It can be negative.
+
+        Plug-ins do not count: a primary acknowledges a write before any index has grown.
+        """
+        uncounted = sum([each.count * _ORIGIN_BYTES + each.plugin_bytes() for each in self.stores_of(owner)])
+        return owner.maxmemory + owner.maxmemory // _SLACK_SHARE + uncounted - owner.used_bytes()
 
     def reserve_for_replica(self, store: Store, size: int, total: int) -> bool:
         """Like `evict_for_replica`, for changes that add ``size`` bytes to the store and ``total`` bytes to all stores."""
         if store.write_refusal:
             return self._reserve_read_only(total)
-        if not self.evict_for_replica(store) and (total > 0 or store.maxmemory):
-            return False
-        while store.maxmemory and store.used_bytes() + size > store.maxmemory:
-            if not (self._evict(store) if store.has_own_share() else store.shed_tombstones()):
-                return self._fits_without_plugins(store, size, total)
-        while self.maxmemory and total > 0 and self.used_bytes() + total > self.maxmemory:
-            if not (self._evict_from_any() if store.has_own_share() else store.shed_tombstones()):
-                return self._fits_without_plugins(store, size, total)
-        return True
+        return self.evict_for_replica(store) or (total <= 0 and not (store.maxmemory and size > 0))
 
     def _reserve_read_only(self, total: int) -> bool:
         """Make room for ``total`` bytes in stores that cannot evict, and must hold all that a source with the same limit holds.
@@ -557,23 +574,20 @@ class Keyspace:
         if not self.maxmemory:
             return 0
         keys = sum([each.count for each in self.stores.values() if each.write_refusal])
-        return self.used_bytes() + total - self.maxmemory - self.maxmemory // _READ_ONLY_SHARE - keys * _ORIGIN_BYTES
-
-    def _fits_without_plugins(self, store: Store, size: int, total: int) -> bool:
-        """Return whether a store that evicts nothing must accept replica records, because only plug-ins exceed the limits.
-
-        The primary acknowledged them before its own indexes had grown. Refusing them would leave it with the only copy.
-        """
-        plugin_bytes = 0 if store.policy.evicts else sum(each.plugin_bytes() for each in self.all_stores())
-        return plugin_bytes > 0 and self._fits(store, size - store.plugin_bytes(), total - plugin_bytes)
+        return self.used_bytes() + total - self.maxmemory - self.maxmemory // _SLACK_SHARE - keys * _ORIGIN_BYTES
 
     def _awaits_other_primaries(self, store: Store) -> bool:
-        """Return whether only plug-ins exceed the limits, in stores whose keys the primaries of other slots can evict.
-
-        The node that indexes fastest can run out of primary records. The others evict theirs when their own indexes have grown.
-        """
-        sizes = {each: each.plugin_bytes() for each in self.stores.values() if each.owned is not None and each.has_victims}
-        return any(sizes.values()) and self._fits(store, -sizes.get(store, 0), -sum(sizes.values()))
+        """Return whether a write may exceed the limits, because the primaries of other slots can evict for it."""
+        if store.backing is not None or self._fits_nothing:
+            return False
+        # The next write would evict this one, so the excess cannot grow.
+        is_evictable = store.may_evict(0) and store.log is None
+        for owner in (store, self):
+            if 0 < owner.maxmemory < owner.used_bytes():
+                has_victims = any(each.has_victims and 0 in (each.owned or ()) for each in self.stores_of(owner))
+                if not has_victims or not (is_evictable or self.room_for_copies(owner) > 0):
+                    return False
+        return True
 
     def _fits(self, store: Store, size: int, total: int) -> bool:
         """Return whether the limits are met with ``size`` more bytes in the store and ``total`` more in all stores."""
@@ -584,31 +598,35 @@ class Keyspace:
         """Return whether a limit is exceeded by more than 1/16, although `maintain` can evict keys of the store."""
         if store.log is not None or not store.has_victims:
             return False
-        if self._fits(store, -(store.maxmemory // _OWN_SHARE), -(self.maxmemory // _OWN_SHARE)):
+        if self._fits(store, -(store.maxmemory // _SLACK_SHARE), -(self.maxmemory // _SLACK_SHARE)):
             return False
         return bool(store.table.sample(1, store.policy.volatile_only, store.owned))
 
+    def takes_copies(self, store: Store, size: int) -> bool:
+        """Return True if a store takes ``size`` bytes of a member's records without a check of each."""
+        return self.fits_without_eviction(store, size) if store.write_refusal else self.evict_for_replica(store)
+
     def fits_without_eviction(self, store: Store, size: int) -> bool:
-        """Return True if ``size`` bytes of replica records fit without calling `evict_for_replica` for each."""
+        """Return True if ``size`` bytes of replica records fit, and no key has to be evicted for them."""
         if store.write_refusal:
             return self._read_only_excess(size) <= 0
-        return not (store.maxmemory or self.maxmemory) or all(
-            not owner.maxmemory or owner.used_bytes() + size <= owner.maxmemory - owner.maxmemory // _OWN_SHARE
-            for owner in (store, self)
-        )
+        if not (store.maxmemory or self.maxmemory):
+            return True
+        return self._fits(store, size + store.maxmemory // MEMORY_HEADROOM_SHARE, size + self.maxmemory // MEMORY_HEADROOM_SHARE)
 
     def has_room(self, store: Store) -> bool:
         """Free memory for a client's write. Returns False if that is not possible.
 
         Replica records can fill the whole memory, and only their primaries evict them. With a storage tier, a node's primary slots
-        therefore get a small extra allowance that replica records cannot use.
+        may therefore exceed the limit a little.
         """
         if self.make_room(store):
             return True
         if store.backing is None or not store.policy.evicts:
             return False
         return all(
-            not owner.maxmemory or owner.used_bytes() <= owner.maxmemory + owner.maxmemory // _OWN_SHARE for owner in (store, self)
+            not owner.maxmemory or owner.used_bytes() <= owner.maxmemory + owner.maxmemory // _SLACK_SHARE
+            for owner in (store, self)
         )
 
     def maintain(self, out_of_time: Callable[[], bool]) -> None:
@@ -660,20 +678,17 @@ class Keyspace:
 
     def _evict_from_any(self) -> bool:
         """Evict from the store whose keys are worth least. The compiled core continues such a run of evictions itself."""
+        if self.spares_own_keys and self.room_for_copies(self) > 0:
+            return self.free_garbage()
         store = self._evicting
         if store is not None:
             if store.table.evictions_left > 0 and self._evict(store):
                 store.table.evictions_left -= 1
                 return True
             store.table.evictions_left, self._evicting = 0, None
+        if self.free_garbage():
+            return True
         stores = self.stores.values()
-        for store in stores:
-            if store.release_one():
-                self._steps_left -= _RELEASE_STEPS
-                return True
-            if store.overhead_bytes() * _OVERHEAD_SHARE > self.maxmemory and store.shed_tombstones():
-                self._steps_left -= 1
-                return True
         order = eviction_order({store: store.owned for store in stores}, self._rng)
         for store in order:
             if self._evict(store):
@@ -685,14 +700,22 @@ class Keyspace:
         # The others may still have tombstones to drop.
         return any(self._evict(store) for store in stores if store not in order)
 
-    def _evict_before(self, store: Store) -> bool:
-        """Evict some primary records of another store, if they are worth less than this one's records. Returns False if not."""
-        others = {each: each.owned for each in self.stores.values() if each is not store and each.count}
-        order = eviction_order({**others, store: None}, self._rng) if others else []
-        if not order or order[0] is store:
-            return False
-        return sum(self._evict(order[0]) for _ in range(run_length(order[0]))) > 0
+    def free_garbage(self, owner: Keyspace | Store | None = None) -> bool:
+        """Free some flushed records or excess tombstones, of one store or by default of any. Returns False if there are none."""
+        limit = self.maxmemory if owner is None else owner.maxmemory
+        for store in self.stores_of(owner):
+            if store.release_one():
+                self._steps_left -= _RELEASE_STEPS
+                return True
+            if store.overhead_bytes() * _OVERHEAD_SHARE > limit and store.shed_tombstones():
+                self._steps_left -= 1
+                return True
+        return False
 
-    def least_valuable(self, slots_of: Callable[[Store], bytes]) -> list[Store]:
+    def stores_of(self, owner: Keyspace | Store | None) -> list[Store]:
+        """Return the local stores to which the limit of a store, or else that of the node, applies."""
+        return [owner] if isinstance(owner, Store) else list(self.stores.values())
+
+    def least_valuable(self, slots_of: Callable[[Store], bytes | bytearray]) -> list[Store]:
         """Return the stores in the order in which to evict from them, judging by the slots that ``slots_of`` marks with 1."""
         return eviction_order({store: slots_of(store) for store in self.stores.values() if store.count}, self._rng)

@@ -5,14 +5,17 @@ Each step does a limited amount of work, independent of the number of keys.
 
 from __future__ import annotations
 
+import sys
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.limits import KIB
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store._limits import EXPIRY_EVENTS_LEAVING_COUNT
 from hypercache.store.eviction import S3FIFO_CODE, Candidate
-from hypercache.store.replica import MS_SHIFT
+from hypercache.store.replica import MS_SHIFT, note_removal
+from hypercache.store.table import Table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -23,12 +26,9 @@ if TYPE_CHECKING:
 _TOMBSTONES_SHARE: Final = 4
 """A full store drops its oldest tombstones while they use more than 1/N of its memory, rather than refusing writes."""
 
-_OWN_SHARE: Final = 4
-"""At least 1/N of a node's records may be primary records. Otherwise replica records could fill its memory and block writes."""
-
-_RECOUNT_MIN_CHECKS: Final = 16
-_RECOUNT_SHARE: Final = 64
-"""Primary records are recounted after (record count / N) checks, which limits how stale the count can be."""
+_REMOVALS_SHARE: Final = 32
+_REMOVALS_MIN_BYTES: Final = 256 * KIB
+"""A generation of recent removals ends at 1/N of the store's memory, but not below this size."""
 
 _SAMPLE_TRIES_COUNT: Final = 16
 """Number of samples to try if sampled keys may be pinned or not yet in the storage tier."""
@@ -73,23 +73,23 @@ def shed_tombstones(store: Store) -> bool:
 
 
 def has_own_share(store: Store) -> bool:
-    """Return True if the primary slots hold their minimum share of the records, so some may be evicted for replica records."""
-    owned = store.owned
-    if owned is None:
-        return True
-    store._checks_left -= 1
-    if store._checks_left <= 0:
-        store._own_count = store.table.count_among(owned)
-        store._checks_left = max(_RECOUNT_MIN_CHECKS, store.count // _RECOUNT_SHARE)
-    return store._own_count * _OWN_SHARE >= store.count
+    """Return True if the primary slots hold at least 25 % of the records."""
+    return store.owned is None or 4 * store.count_among(store.owned) >= store.count
 
 
-def evict_among(store: Store, slots: bytes, count: int) -> int:
-    """Evict up to ``count`` keys of the slots marked 1, because another node is out of memory. Returns the number evicted."""
-    policy = store._policy
+def evicts_in_core(store: Store) -> bool:
+    """Return whether the compiled core can run `evict_among`."""
+    return type(store.table) is not Table and store.table.policy != 0 and store._backing is None and store._histories is None
+
+
+def evict_among(store: Store, slots: Sequence[int], count: int, size: int = sys.maxsize) -> int:
+    """Evict from the slots marked 1 until about ``count`` keys or ``size`` bytes are gone. Returns the number of keys."""
+    if evicts_in_core(store):
+        return _evict_in_core(store, slots, count, size)
+    policy, before = store._policy, store.table.used_bytes
     tries = count + _SAMPLE_TRIES_COUNT if policy.evicts else 0
     evicted = 0
-    while evicted < count and tries > 0:
+    while evicted < count and before - store.table.used_bytes < size and tries > 0:
         tries -= 1
         if store.table.policy == S3FIFO_CODE and _evict_s3fifo_victim(store, slots):
             evicted += 1
@@ -98,6 +98,18 @@ def evict_among(store: Store, slots: bytes, count: int) -> int:
         if not sample:
             break
         evicted += _evict_best(store, sample)
+    return evicted
+
+
+def _evict_in_core(store: Store, slots: Sequence[int], count: int, size: int) -> int:
+    table: Any = store.table
+    removed: list[tuple[bytes, int | None]] = []
+    evicted: int = table.evict_among(slots, count, size, None if store._events is None else removed)
+    for key, expired_stamp in removed:
+        if expired_stamp is None:
+            store._events.happened(store, "e", "evicted", key)
+        else:
+            notify_expired(store, key, expired_stamp)
     return evicted
 
 
@@ -190,6 +202,9 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
         if out_of_time():
             return
     store.expiry_events.maintain(store, out_of_time)
+    if store._tombstones.removals:
+        max_bytes = max(store.table.used_bytes // _REMOVALS_SHARE, _REMOVALS_MIN_BYTES)
+        store._tombstones.age_removals(store.now_ms, max_bytes, expects_more=store.is_full_cache)
     store._tombstones.collect_settled(out_of_time)
     if store._tombstones.used_bytes and (store.forgets or store.floor):
         # The floor of a flush replaces the tombstones below it, also for a member that is offline.
@@ -235,7 +250,7 @@ def notify_expired(store: Store, key: bytes, stamp: int) -> None:
 def _remember_expired(store: Store, key: bytes, stamp: int) -> None:
     """Keep the record's stamp as a tombstone, so that an older copy on another node cannot resurrect the key."""
     if store.dirty is not None and not store.alone:
-        store._tombstones.bury(slot_of(key), key, stamp)
+        note_removal(store, key, stamp, had_deadline=True)
 
 
 def _evict(store: Store, key: bytes) -> None:

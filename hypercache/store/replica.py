@@ -114,7 +114,7 @@ def is_later(store: Store, key: bytes, stamp: int) -> bool:
     if stamp <= store.floor:
         return False
     tombstones = store._tombstones
-    if current or not (tombstones.count or tombstones.floors):
+    if current or not (tombstones.count or tombstones.floors or tombstones.removals):
         return stamp > current
     slot = slot_of(key)
     return stamp > tombstones.get(slot, key) and stamp > tombstones.floors.get(slot, 0)
@@ -314,7 +314,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
         _bury_expired(store, key, stamp)
         return
     store.table.put(key, value, deadline, stamp)
-    if store._tombstones.count:
+    if store._tombstones.count or store._tombstones.removals:
         store._tombstones.discard(slot_of(key), key)
 
 
@@ -331,12 +331,33 @@ def _taken(store: Store, key: bytes, ahead: DecodedAhead, deadline: int, stamp: 
 
 
 def bury(store: Store, key: bytes, stamp: int, *, evicted: bool = False) -> None:
+    had_deadline = store.table.forgets_volatile and bool(store.table.deadline(key))
     store.table.delete(key)
     store.leases.discard(key)
     if store._missing is not None:
         # Replication sends only the deletion of a key that was created and deleted on another node.
         store._missing.discard(key)
-    store._tombstones.bury(slot_of(key), key, stamp, evicted=evicted)
+    if evicted:
+        store._tombstones.bury(slot_of(key), key, stamp, evicted=True)
+    else:
+        note_removal(store, key, stamp, had_deadline=had_deadline)
+
+
+def note_removal(store: Store, key: bytes, stamp: int, *, had_deadline: bool) -> None:
+    """Give a removed key a tombstone, unless the store is a full cache that could have evicted it."""
+    table, tombstones = store.table, store._tombstones
+    if table.forgets_any or (table.forgets_volatile and had_deadline):
+        tombstones.discard(slot_of(key), key)
+        tombstones.add_removal(key, stamp)
+    else:
+        tombstones.bury(slot_of(key), key, stamp)
+
+
+def keep_removals(store: Store, after: int, is_wanted: Callable[[int], bool]) -> None:
+    """Turn recent removals into tombstones: those with a stamp later than ``after`` for which ``is_wanted`` holds."""
+    for key, stamp in store._tombstones.removals_after(after):
+        if is_wanted(stamp):
+            store._tombstones.bury(slot_of(key), key, stamp)
 
 
 def _bury_expired(store: Store, key: bytes, stamp: int) -> None:

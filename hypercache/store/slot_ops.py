@@ -1,11 +1,12 @@
 """Per-slot operations: counting, listing, digests for replica comparison, and dropping.
 
-A *digest* is a sum over the slot's records, so it is independent of their order and of how they arrived. It is cached until the
-slot changes.
+A *digest* is a sum over the slot's records, so it is independent of their order and of how they arrived. The compiled table of a
+large store keeps it up to date. Otherwise it is cached until the slot changes.
 """
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -14,15 +15,15 @@ from xxhash import xxh64_intdigest
 from hypercache.core import COMPILED
 from hypercache.core.dumps import encode_value
 from hypercache.slots import flags_of, numbered, slot_of, slots_in
-from hypercache.store._limits import JOINT_DIGESTS_MAX_COUNT
-from hypercache.store.table import NEVER
+from hypercache.store._limits import JOINT_DIGESTS_MAX_COUNT, RUNNING_DIGESTS_MIN_COUNT
+from hypercache.store.table import NEVER, Table
 from hypercache.values.rdb import file_entry
 
 if COMPILED:
-    from hypercache.core._compiled import rdb_entries
+    from hypercache.core._compiled import count_unhashed, rdb_entries, sum_digests
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from hypercache.store.store import Store
 
@@ -92,6 +93,8 @@ def slot_digest(store: Store, slot: int) -> int:
     expire keys independently, expired records are excluded (consistency.md, rule 9). Tombstones and the store's floor are
     always excluded.
     """
+    if table := _running_digests(store):
+        return sum_digests(table, (slot,), store.removal_ms, sys.maxsize) or 0
     version = store.table.version(slot)
     if not store.table.count_in(slot):
         store._digests.pop(slot, None)
@@ -105,6 +108,17 @@ def slot_digest(store: Store, slot: int) -> int:
     return digest
 
 
+def digest_cost(store: Store, slot: int) -> int:
+    """Return at most how many records `slot_digest` has to hash."""
+    table = _running_digests(store)
+    return count_unhashed(table, slot, store.removal_ms) if table else store.table.count_in(slot)
+
+
+def _running_digests(store: Store) -> Any:
+    """Return the store's table if it keeps the digests up to date, otherwise None."""
+    return store.table if type(store.table) is not Table and store.table.count > RUNNING_DIGESTS_MIN_COUNT else None
+
+
 def joint_digest(store: Store, slots: Sequence[int], rehash_max: int) -> int | None:
     """Return the sum of the slots' digests modulo 2^64, or None if more than ``rehash_max`` records would need hashing.
 
@@ -112,6 +126,8 @@ def joint_digest(store: Store, slots: Sequence[int], rehash_max: int) -> int | N
     """
     if store.table.settles:
         return None
+    if table := _running_digests(store):
+        return sum_digests(table, slots, store.removal_ms, rehash_max)
     # Cached, because an idle store gets the same query repeatedly. The version is the table's change and record counts.
     name, version = numbered(slots), store.table.changes << 64 | store.count
     now = store.removal_ms
@@ -171,6 +187,13 @@ def settle_slots(store: Store, slots: Sequence[int], stamp: int) -> None:
 def slot_floor(store: Store, slot: int) -> int:
     """Return the stamp at or below which a missing key of the slot counts as deleted; 0 for none."""
     return max(store.floor, store._tombstones.floors.get(slot, 0))
+
+
+def tombstones_in(store: Store, slots: Iterable[int]) -> list[tuple[int, int, bytes]]:
+    """Return the tombstones that `slot_summary` has for some slots, each with its key."""
+    by_slot, floor = store._tombstones.by_slot, store.floor
+    pairs = (pair for slot in slots if slot in by_slot for pair in by_slot[slot].items())
+    return [(xxh64_intdigest(key), stamp, key) for key, stamp in pairs if stamp > floor]
 
 
 def tombstone_slots(store: Store) -> list[int]:

@@ -196,7 +196,6 @@ class Store:
 
     __slots__ = (
         "_backing",
-        "_checks_left",
         "_configured_policy",
         "_conflict_resolver",
         "_digests",
@@ -211,7 +210,6 @@ class Store:
         "_local_flush_ms",
         "_log",
         "_missing",
-        "_own_count",
         "_pinned",
         "_plugin_bytes",
         "_policy",
@@ -299,7 +297,6 @@ class Store:
         self._pinned: dict[bytes, int] = {}  # pin count per key
         self.table.pinned = self._pinned
         self._plugin_bytes = 0, 0  # the memory that plug-ins have reported, and the number of records at that time
-        self._own_count = self._checks_left = 0  # records in this node's primary slots, and checks until the next recount
         self.samples = samples
         self.write_refusal = ""
         self.policy = policy
@@ -419,6 +416,7 @@ class Store:
         self._runners_up: list[bytes] = []
         self.table.counts_uses = policy.counts_uses
         self.table.policy = code_of(self._policy)
+        self.set_full(is_full=self.is_full_cache)
 
     # Counters and memory
 
@@ -444,8 +442,25 @@ class Store:
 
     @property
     def latest_lost_tombstone(self) -> int:
-        """The latest stamp among the `tombstones_lost`; 0 for none."""
+        """The latest stamp among the `tombstones_lost`, and the removals that a full cache has forgotten; 0 for none."""
         return self._tombstones.latest_lost
+
+    @property
+    def is_full_cache(self) -> bool:
+        """Whether the keys that the policy can evict leave no tombstones, however they are removed."""
+        return self.table.forgets_volatile
+
+    def set_full(self, *, is_full: bool) -> None:
+        """Set `is_full_cache`, if the policy evicts."""
+        table, policy = self.table, self._policy
+        table.forgets_volatile = is_full and policy.evicts
+        table.forgets_any = table.forgets_volatile and not policy.volatile_only
+        if table.forgets_volatile:
+            self._tombstones.begin_removals(self.stamp)
+
+    def may_evict(self, deadline: int) -> bool:
+        """Return whether the policy can evict a key with a deadline, or without one for 0."""
+        return self._policy.evicts and (bool(deadline) or not self._policy.volatile_only)
 
     @property
     def has_victims(self) -> bool:
@@ -571,7 +586,7 @@ class Store:
     def tombstone(self, key: bytes) -> int:
         """Return the stamp of a key's deletion, or of its slot's floor if that covers it; 0 if none is known."""
         tombstones = self._tombstones
-        if not tombstones.count and not tombstones.floors:
+        if not (tombstones.count or tombstones.floors or tombstones.removals):
             return 0
         slot = slot_of(key)
         stamp = tombstones.get(slot, key)
@@ -638,7 +653,8 @@ class Store:
             return False
         # The key was missing and is missing. If it existed in between, it has left a tombstone, which is kept for long enough.
         stamp, issued_ms = then
-        return self.now_ms - issued_ms < WATCH_HANDOVER_SECONDS * 1000 and max(self.tombstone(key), self.floor) <= stamp
+        removed = max(self.tombstone(key), self.floor, self.latest_lost_tombstone)
+        return self.now_ms - issued_ms < WATCH_HANDOVER_SECONDS * 1000 and removed <= stamp
 
     @property
     def _keeps_tombstones(self) -> bool:
@@ -745,7 +761,7 @@ class Store:
         if self._events is not None:
             self._publish_expiry(key)
         new = table.put(key, value, deadline, table.next_stamp(), modifies)
-        if new and self._tombstones.count:
+        if new and (self._tombstones.count or self._tombstones.removals):
             self._tombstones.discard(slot_of(key), key)
         if table.dirty is not None:
             table.dirty[key] = 0
@@ -976,6 +992,7 @@ class Store:
     apply_reload = replica.apply_reload
     apply_delete = replica.apply_delete
     add_tombstone = replica.add_tombstone
+    keep_removals = replica.keep_removals
     apply_deadline = replica.apply_deadline
     apply_commands = replica.apply_commands
     apply_flush = replica.apply_flush
@@ -991,10 +1008,12 @@ class Store:
     shed_tombstones = maintenance.shed_tombstones
     notify_expired = maintenance.notify_expired
     has_own_share = maintenance.has_own_share
+    evicts_in_core = maintenance.evicts_in_core
     evict_among = maintenance.evict_among
     pin = maintenance.pin
     unpin = maintenance.unpin
     victims = maintenance.victims
+    typical_victim = maintenance.typical_victim
     expire_due = maintenance.expire_due
     expire_before_leaving = maintenance.expire_before_leaving
     due_keys = maintenance.due_keys
@@ -1012,12 +1031,14 @@ class Store:
     dump_slot = slot_ops.dump_slot
     slot_summary = slot_ops.slot_summary
     slot_digest = slot_ops.slot_digest
+    digest_cost = slot_ops.digest_cost
     joint_digest = slot_ops.joint_digest
     drop_slot = slot_ops.drop_slot
     collect_slot = slot_ops.collect_slot
     slot_in_sync = slot_ops.slot_in_sync
     settle_slots = slot_ops.settle_slots
     slot_floor = slot_ops.slot_floor
+    tombstones_in = slot_ops.tombstones_in
     tombstone_slots = slot_ops.tombstone_slots
     slot_keys = slot_ops.slot_keys
 
@@ -1025,6 +1046,7 @@ class Store:
 
     forget_keys = _rollback.forget_keys
     forget_slot_floors = _rollback.forget_slot_floors
+    forget_removals = _rollback.forget_removals
     reset = _rollback.reset
 
     note_move = _relocation.note_move
@@ -1084,11 +1106,12 @@ class Store:
         """Delete an existing key with a new stamp, and journal the deletion."""
         if self._histories is not None and self.dirty is not None:
             self._advance_vector(key)
+        had_deadline = self.table.forgets_volatile and bool(self.table.deadline(key))
         self.table.delete(key)
         if self.dirty is not None:
             stamp = self.table.next_stamp()
             if not self.alone:
-                self._tombstones.bury(slot_of(key), key, stamp)
+                replica.note_removal(self, key, stamp, had_deadline=had_deadline)
             self.dirty[key] = 0
 
     def _stamp_of(self, slot: int, key: bytes) -> int:

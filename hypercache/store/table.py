@@ -147,6 +147,8 @@ class Table:
         self.invalidated: dict[bytes, int] | None = None
         self.owned: Sequence[int] | None = None
         self.tombstones: Any = None
+        # Whether a removed key with a deadline, or any removed key, leaves no tombstone (`Store.is_full_cache`).
+        self.forgets_volatile = self.forgets_any = False
         self.alone = self.direct = self.guarded = self.logged = self.readable = self.notifies = self.backed = self.importing = False
         # Whether removing a field of a hash with field TTLs must keep the order of the others. The compiled class for those hashes
         # does not. A Raft store requires it: the order determines the digests in its log, which must be equal in all releases.

@@ -7,6 +7,10 @@ A tombstone is removed when all replicas of its slot have it (`settle`), or by a
   slot were in sync (`slot_in_sync`), so newer tombstones stay.
 - At the limit, the oldest tombstone is dropped. Unless a floor covers it, it is counted as lost, because a replica that missed the
   deletion may resurrect the key.
+
+A full cache removes a key for each one that it adds, so its evictable keys leave no tombstones. It keeps only its *recent
+removals*, which give a deletion its stamp in the log and in a unit, and stop an older record that is still in transit. They are
+not listed, saved or counted as used memory.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import COMPILED
+from hypercache.limits import RECENT_REMOVALS_MAX_BYTES, TOMBSTONE_SETTLE_SECONDS
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.memory import COLLECTED_BYTES, STAMP_BYTES, bytes_cost
 
@@ -55,6 +60,24 @@ _NEAR_SHARE: Final = 8
 
 _EMPTY: Final[dict[bytes, int]] = {}
 
+_GENERATION_MS: Final = int(TOMBSTONE_SETTLE_SECONDS * 1000)
+
+
+class _PureRemovals(dict[bytes, int]):
+    """A generation of recent removals without the core."""
+
+    def __sizeof__(self) -> int:
+        return super().__sizeof__() + len(self) * (STAMP_BYTES + bytes_cost(0))
+
+    def later_than(self, stamp: int) -> list[tuple[bytes, int]]:
+        return [pair for pair in self.items() if pair[1] > stamp]
+
+    def latest(self) -> int:
+        return max(self.values(), default=0)
+
+
+_Removals: Final[Any] = _compiled.KeyStamps if COMPILED else _PureRemovals
+
 
 class Tombstones:
     """Deleted keys and their deletion stamps. At ``limit`` entries, the oldest is dropped."""
@@ -62,6 +85,7 @@ class Tombstones:
     __slots__ = (
         "_aged",
         "_collection",
+        "_generation_ms",
         "_near",
         "_recent",
         "_settled",
@@ -74,6 +98,7 @@ class Tombstones:
         "limit",
         "lost",
         "raises_floors",
+        "removals",
         "ttl_ms",
         "unpublished",
         "used_bytes",
@@ -85,7 +110,9 @@ class Tombstones:
         self.count = 0
         self.used_bytes = 0  # approximate memory use
         self.lost = 0  # number dropped before all replicas were known to have them
-        self.latest_lost = 0  # the latest stamp among those
+        self.latest_lost = 0  # the latest stamp among those, and among the removals that are no longer recent
+        self.removals: list[Any] = []  # the generations of recent removals, newest first. It is never rebound
+        self._generation_ms = 0  # when `age_removals` last began one, in Unix milliseconds
         self.floors: dict[int, int] = {}  # by slot, the stamp at or below which a missing key counts as deleted
         # Whether a slot's oldest tombstones become its floor near the limit, or are just dropped. False with a storage tier, where
         # a key that is missing from memory may still exist.
@@ -109,7 +136,50 @@ class Tombstones:
 
     def get(self, slot: int, key: bytes) -> int:
         """Return the stamp of the key's deletion, or 0."""
-        return self.by_slot.get(slot, _EMPTY).get(key, 0)
+        stamp = self.by_slot.get(slot, _EMPTY).get(key, 0)
+        for generation in self.removals:
+            stamp = stamp or generation.get(key, 0)
+        return stamp
+
+    def begin_removals(self, stamp: int) -> None:
+        """Prepare for `add_removal`. Other replicas may have removed keys without a tombstone up to ``stamp``."""
+        if not self.removals:
+            self.removals.append(_Removals())
+            self.latest_lost = max(self.latest_lost, stamp)
+
+    def add_removal(self, key: bytes, stamp: int) -> None:
+        """Remember for a short time that a key without a tombstone was removed."""
+        self._end_unpublished(key, stamp)
+        if self.removals[0].__sizeof__() >= RECENT_REMOVALS_MAX_BYTES:
+            self._begin_generation()
+        self.removals[0][key] = stamp
+
+    def age_removals(self, now_ms: int, max_bytes: int, *, expects_more: bool) -> None:
+        """Forget the older generation once a minute, and when the newer one has ``max_bytes``."""
+        if abs(now_ms - self._generation_ms) >= _GENERATION_MS or self.removals[0].__sizeof__() >= max_bytes:
+            self._generation_ms = now_ms
+            self._begin_generation()
+            if not expects_more and not any(self.removals):
+                self.removals.clear()
+
+    def _begin_generation(self) -> None:
+        if len(self.removals) > 1:
+            self.latest_lost = max(self.latest_lost, self.removals.pop().latest())
+        self.removals.insert(0, _Removals())
+
+    def removals_after(self, stamp: int) -> list[tuple[bytes, int]]:
+        """Return the recent removals with a later stamp, as (key, stamp)."""
+        return [pair for generation in self.removals for pair in generation.later_than(stamp)]
+
+    def discard_removal(self, key: bytes) -> None:
+        """Forget a key's recent removal, if it has one."""
+        for generation in self.removals:
+            if key in generation:
+                del generation[key]
+
+    def _end_unpublished(self, key: bytes, stamp: int) -> None:
+        if key in self.unpublished and stamp > self.unpublished[key][0]:
+            del self.unpublished[key]
 
     def of_slot(self, slot: int) -> dict[bytes, int]:
         """Return the deleted keys of a slot and their stamps."""
@@ -128,8 +198,10 @@ class Tombstones:
 
     def bury(self, slot: int, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         """Add a tombstone for a deleted or evicted key, replacing any older one."""
-        if key in self.unpublished and stamp > self.unpublished[key][0]:
-            del self.unpublished[key]
+        if self.unpublished:
+            self._end_unpublished(key, stamp)
+        if self.removals:
+            self.discard_removal(key)
         if evicted:
             if key not in self.evicted:
                 self.evicted.add(key)
@@ -163,6 +235,8 @@ class Tombstones:
         """Remove the tombstone of a key that was written again."""
         if key in self.by_slot.get(slot, _EMPTY):
             self._forget(slot, key)
+        elif self.removals:
+            self.discard_removal(key)
 
     def collect(self, until: int, out_of_time: Callable[[], bool]) -> None:
         """Drop the oldest entries while they are stale or at or below the stamp ``until``. Stops at ``out_of_time()``."""
@@ -242,7 +316,7 @@ class Tombstones:
         keys = _keys_of(stamps)
         while some := list(islice(keys, _STEP_COUNT)):
             for key in some:
-                if 0 < self.get(slot, key) <= stamp:
+                if 0 < self.by_slot.get(slot, _EMPTY).get(key, 0) <= stamp:
                     self._forget(slot, key)
             yield
 
@@ -278,6 +352,7 @@ class Tombstones:
     def forget_marks_above(self, limit: int) -> None:
         """Drop the per-slot sync stamps and floors that are above ``limit``."""
         self._cancel_collection()
+        self.latest_lost = min(self.latest_lost, limit)
         self._synced = [0 if stamp > limit else stamp for stamp in self._synced]
         for slot in [slot for slot, stamp in self.floors.items() if stamp > limit]:
             del self.floors[slot]
@@ -287,6 +362,7 @@ class Tombstones:
         """Drop all state."""
         self._cancel_collection()
         self.count = self.used_bytes = 0
+        self.removals[:] = [_Removals() for _ in self.removals]
         for container in (self._synced, self.floors, self.evicted, self.by_slot, self._aged, self._recent):
             container.clear()
 

@@ -80,8 +80,17 @@ def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], mak
     if trailing is not None:
         functions["encode_body"] = _body_encoder(name, trailing, names | {"encode": functions["encode_payload"]})
         functions["decode_body"] = _body_decoder(name, parts, names | {"read": functions["read_entry"]})
+    elif layout is not None and _is_list_of_numbers(tail):
+        functions["encode_pieces"] = lambda message: (layout.encode_payload(message),)
     functions["decode_pieces"] = _pieces_decoder(head, tail, names | {"decode": functions["decode_body"]}, name, trailing)
     return functions
+
+
+def _is_list_of_numbers(tail: Sequence[kinds.Part]) -> bool:
+    """Return whether a message has entries, all of a fixed size, and no field that would be costly to copy."""
+    fields = [each for part in tail if isinstance(part, kinds.Entries) for each in part.entry.PARTS]
+    has_data = any(isinstance(part, kinds.Blob | kinds.Rest) for part in tail)
+    return bool(fields) and not has_data and all(isinstance(each, kinds.FIXED_KINDS) for each in fields)
 
 
 def _layout(make: type[Any], parts: Sequence[kinds.Part], functions: dict[str, Any], *, trails: bool) -> Any:

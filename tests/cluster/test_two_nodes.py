@@ -292,6 +292,7 @@ def test_replication_to_a_full_peer_backs_off_until_memory_is_free(net: Network)
     two.keyspace.maxmemory = two.keyspace.used_bytes() + 150_000
     for number in range(50):
         one.store().put(b"%d" % number, b"x" * 10_000)
+        net.run(0.01)
     net.run(3)
     count = len(two.contents())
     assert 0 < count < 50

@@ -70,11 +70,6 @@ def test_replica_data_does_not_displace_all_primary_data(net: Network) -> None:
     write(cluster, keys(0, 800))
     own = {key for key in cluster.held(small) if cluster.primary(key) is small}
     assert len(own) > len(cluster.held(small)) / 8
-    # Only other nodes write. The small node stops evicting its own keys once they are down to 25%.
-    write(cluster, (key for key in keys(1000, 1200) if cluster.primary(key) is not small))
-    cluster.quiet()
-    left = {key for key in cluster.held(small) if cluster.primary(key) is small}
-    assert len(left) > len(cluster.held(small)) / 8
 
 
 @pytest.mark.slow
@@ -101,12 +96,15 @@ def test_small_node_catches_up_within_its_memory_limit(net: Network) -> None:
     assert len(cluster.held(small)) > 100
 
 
-def test_full_node_with_noeviction_lacks_copies_until_it_has_memory(net: Network) -> None:
+def test_full_node_with_noeviction_lacks_the_copies_beyond_its_reserve_until_it_has_memory(net: Network) -> None:
     cluster, small = unequal(net, "none")
-    others = [key for key in keys(0, 900) if cluster.primary(key) is not small]
-    write(cluster, others)
+    others = [key for key in keys(0, 1500) if cluster.primary(key) is not small]
+    for key in others:
+        # Like a primary of an earlier release, which gets no reports.
+        cluster.primary(key).store().put(key, VALUE)
+        net.clock.advance(0.001)
     net.run(3)
-    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory + RECORD
+    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory * 1.15
     assert len(cluster.held(small)) < len(others)
     assert set(others) <= cluster.held(cluster.nodes[0])
     small.keyspace.maxmemory *= 10

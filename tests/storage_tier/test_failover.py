@@ -76,6 +76,32 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool) -> None:
+    cluster = TierCluster(3)
+    cluster.set_sharding("off")
+    cluster.run(2.0)
+    a, b, c = ACCOUNTS
+    assert cluster.ask(1, "MSET", a, 100, b, 100, c, 100) == b"OK"
+    cluster.drain()
+    old = primary_of(cluster, a)
+    if not is_replicated:
+        cut_off(cluster, old)
+    replies = cluster.client(old).send_all(["INCR", b], ["MULTI"], ["FLUSHDB"], ["SET", a, 300], ["EXEC"])
+    cluster.wait(lambda: len(replies) == 5)
+    assert replies[-1] == [b"OK", b"OK"]
+    cut_off(cluster, old)
+    wait_until_down(cluster, old)
+    if restarts:
+        cluster.kill(old, durable=True)
+        cluster.start(old)
+    recover(cluster)
+    expected = [b"300", None, None] if is_replicated else [b"100"] * 3
+    assert [cluster.stored(key) for key in ACCOUNTS] == cluster.ask(old, "MGET", *ACCOUNTS) == expected
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize("level", [5, 0])
 def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier(level: int) -> None:
     cluster = TierCluster(3, f"cluster.max_feature_level={level}")

@@ -247,30 +247,16 @@ def test_replica_without_primary_records_sheds_tombstones_for_a_unit() -> None:
     assert keyspace.reserve_for_replica(store, keyspace.maxmemory // 2, keyspace.maxmemory // 2)
 
 
-def test_replica_writes_evict_primary_records_down_to_a_quarter() -> None:
-    keyspace = make_keyspace("lru")
-    keyspace.start_journals(lambda store: None)
+@pytest.mark.parametrize("policy", ["lru", "none"])
+@pytest.mark.parametrize("owner", ["node", "store"])
+def test_replica_records_are_refused_only_beyond_the_reserve(policy: str, owner: str) -> None:
+    keyspace = make_keyspace(policy)
     store = store_of(keyspace, 0)
-    keys = [b"%d" % number for number in range(4000)]
-    mine = [key for key in keys if slot_of(key) % 2]
-    marks = owned(*map(slot_of, mine))
-    keyspace.own_slots(lambda store: marks)
-    for key in mine:
-        store.put(key, bytes(500))
-    keyspace.maxmemory = keyspace.used_bytes()
-    copies = [key for key in keys if not slot_of(key) % 2]
-    taken = 0
-    for key in copies:
-        if not keyspace.evict_for_replica(store):
-            break
-        store.apply_put(key, bytes(500), 0, store.next_stamp())
-        taken += 1
-    held = sum(store.contains(key) for key in mine)
-    assert taken * 0.25 < held < taken * 0.4
-    # Local writes still fit and are not evicted immediately.
-    assert keyspace.make_room(store)
-    store.put(b"{%b}new" % mine[0], b"v")
-    assert store.contains(b"{%b}new" % mine[0])
+    (keyspace if owner == "node" else store).maxmemory = limit = 2_000_000
+    while keyspace.evict_for_replica(store):
+        store.apply_put(b"%d" % store.count, bytes(500), 0, store.next_stamp())
+    assert 0 < store.used_bytes() - (limit * 1.125 + 16 * store.count) < 5000
+    assert (keyspace.reserve_for_replica(store, 1, 1), keyspace.reserve_for_replica(store, -1, -1)) == (False, True)
 
 
 def test_keys_of_a_large_slot_are_evicted_proportionally() -> None:

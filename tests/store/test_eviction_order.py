@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.slots import SLOTS
 from hypercache.store import Keyspace, Store
 from tests.harness.simulated import SimulatedCluster
 from tests.resp.exchange import EngineClient, request
@@ -92,19 +91,6 @@ def test_flushed_memory_of_another_store_is_freed_before_any_key_is_evicted() ->
     flushed.flush()
     assert keyspace.make_room(large)
     assert len(large) == 2000
-
-
-@pytest.mark.parametrize("own_is_older", [True, False])
-def test_a_replica_evicts_its_own_keys_of_another_store_only_if_they_are_older(own_is_older: bool) -> None:
-    keyspace = make_keyspace("lru")
-    replicated, own = store_of(keyspace, 0), store_of(keyspace, 1)
-    replicated.owned = bytes(SLOTS)
-    for hours, store in enumerate((own, replicated) if own_is_older else (replicated, own)):
-        keyspace.advance(NOW + hours * HOUR_MS)
-        fill(store, 200)
-    keyspace.maxmemory = keyspace.used_bytes() + 1000
-    assert keyspace.evict_for_replica(replicated) is own_is_older
-    assert (len(own) < 200) is own_is_older
 
 
 @pytest.mark.medium

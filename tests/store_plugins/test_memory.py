@@ -57,9 +57,7 @@ def test_replica_that_evicts_nothing_accepts_records_as_long_as_they_fit_without
     (keyspace if owner == "keyspace" else store).maxmemory = limit = 90 * PER_KEY
     assert keyspace.evict_for_replica(store)
     assert keyspace.reserve_for_replica(store, 1000, 1000)
-    assert not keyspace.reserve_for_replica(store, limit, limit)
-    # With a policy, the refusal makes the primary evict.
-    store.policy, store.owned = built_in_policies()["lru"], bytes(SLOTS)
+    store.apply_put(b"large", bytes(2 * limit), 0, store.next_stamp())
     assert not keyspace.evict_for_replica(store)
 
 
@@ -72,7 +70,9 @@ def test_node_without_primary_records_accepts_writes_while_only_the_index_exceed
     assert keyspace.make_room(store)
     store.policy = built_in_policies()["volatile-lru"]
     assert not keyspace.make_room(store), "no primary can evict these keys"
-    store.policy, limited.maxmemory = built_in_policies()["lru"], store.table.used_bytes - 1
+    store.set_deadline(next(store.keys()), store.now_ms + 100_000)
+    assert keyspace.make_room(store)
+    limited.maxmemory = store.table.used_bytes // 2
     assert not keyspace.make_room(store)
 
 

@@ -1090,7 +1090,7 @@ cdef class Engine:
         cdef int tries, gone
         if exceeds_limit(table) and self.evict_to_store_limit() and not must_evict(self):
             return True
-        if exceeds_limit(table) or table.backed:
+        if exceeds_limit(table) or table.backed or memory.is_capped:
             table = None
         elif table.bytes_used != memory.used:
             # With several stores, `Keyspace` chooses the one to evict from.

@@ -366,10 +366,10 @@ cdef int evict_with_events(Engine engine, Table table) except -1:
     cdef Argument name
     cdef int count
     if not table.event_classes & REMOVAL_EVENTS:
-        return evict(table)
+        return evict(table, table.owned, EVICTED_MAX_COUNT)
     table.victims = victims = []
     try:
-        count = evict(table)
+        count = evict(table, table.owned, EVICTED_MAX_COUNT)
     finally:
         table.victims = None
     for key, expired_stamp in victims:

@@ -2,7 +2,7 @@
 # equivalent and handle the rare cases.
 
 from hypercache.levels import ASYNC as ASYNC_LEVEL
-from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT
+from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT, MEMORY_HEADROOM_SHARE
 
 cdef enum:
     SET_OPERATION = 1
@@ -16,6 +16,11 @@ cdef enum:
 
 cdef double ACK_DELAY_SECONDS = ANSWERS_DELAY_SECONDS
 cdef size_t UNACKED_MAX_COUNT = JOINT_ANSWERS_COUNT
+cdef Py_ssize_t HEADROOM_SHARE = MEMORY_HEADROOM_SHARE
+
+
+cdef inline bint is_nearly_full(Py_ssize_t used, Py_ssize_t limit) noexcept:
+    return limit != 0 and used > limit - limit // HEADROOM_SHARE
 
 
 @cython.final
@@ -32,9 +37,13 @@ cdef class ApplyTarget:
     cdef int64_t skew_ms
 
     cdef bint is_valid_for(self, const uint8_t* name, size_t size, int64_t now_ms) except -1:
-        """Return whether this target is valid for another message: the store is the same and has no memory limit."""
+        """Return whether this target is valid for another message: the store is the same, and memory is not nearly full."""
         cdef Table table = self.table
-        if not is_named(self.name, name, size) or table.limit or table.memory is None or table.memory.bound:
+        if not is_named(self.name, name, size) or table.memory is None:
+            return False
+        if is_nearly_full(table.memory.used + table.memory.overhead, table.memory.bound):
+            return False
+        if is_nearly_full(table.bytes_used + table.overhead, table.limit):
             return False
         if not table.direct and (self.store.level != ASYNC_LEVEL or self.store.conflict_resolver is not None):
             return False
@@ -123,7 +132,7 @@ cdef bint apply_unit(
     IncomingDelta* deltas,
     uint32_t deltas_count,
 ) except -1:
-    """Apply a unit if it is next in order and fits without eviction. Otherwise return False, so that Python checks it."""
+    """Apply a unit if it is next in order and memory is within the reserve. Otherwise return False, so that Python checks it."""
     cdef size_t head_size = hc_u32(commit + 2)
     cdef const uint8_t* head = batch - head_size
     cdef uint64_t latest_ms = hc_u64(commit + 10)

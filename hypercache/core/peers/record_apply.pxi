@@ -78,7 +78,7 @@ cdef int64_t apply_batch(
             each.hashed,
         )
         if not outcome and objects and operation == SET_TYPED_RECORD:
-            outcome, filling.has_tombstones = apply_object(store, each.ptr), True
+            outcome = apply_object(store, each.ptr)
         if not outcome or (only_later and outcome != APPLIED):
             return index
         if outcome == APPLIED and (table.received is not None or table.dirty):

@@ -52,15 +52,15 @@ cdef int begin_batch_header(OutputBuffer* out, bytes store) except -1:
     return 0
 
 
-cdef int add_deleted(OutputBuffer* out, bytes key, stamp, bint evicted) except -1:
+cdef int add_deleted(OutputBuffer* out, bytes key, Stamp stamp, bint evicted) except -1:
     """Append a deletion."""
     cdef size_t key_bytes = PyBytes_GET_SIZE(key)
     cdef uint8_t* ptr = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes)
     hc_put32(ptr, <uint32_t>key_bytes)
     hc_put32(ptr + 4, 0)
     ptr[8] = EVICTED_KIND if evicted else TOMBSTONE_KIND
-    hc_put64(ptr + 9, stamp >> 64)
-    hc_put64(ptr + 17, stamp & 0xFFFFFFFFFFFFFFFF)
+    hc_put64(ptr + 9, stamp.clock)
+    hc_put64(ptr + 17, stamp.origin)
     hc_put64(ptr + 25, 0)
     memcpy(ptr + ENTRY_HEAD_BYTES, PyBytes_AS_STRING(key), key_bytes)
     out.size += ENTRY_HEAD_BYTES + key_bytes
@@ -109,15 +109,16 @@ cdef void free_batch(RecordBatch* batch) noexcept:
 cdef bint encode_key(RecordBatch* batch, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
     """Append a key's record or deletion. Return False if the key needs its own message."""
     cdef Record* record = table.find(key)
+    cdef Stamp stamp
+    cdef bint evicted = False
     if record != NULL and table.has_expired(record):
         # The store decides whether an expired key is removed.
         record = NULL if store.record(key) is None else table.find(key)
     if record == NULL:
-        stamp = tombstone_of(table, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)), key, PyBytes_GET_SIZE(key))
-        evicted = False
-        if stamp is None or stamp <= store.floor or table.deleted.evicted:
-            stamp, evicted = deletion_of(store, key, change)
-        if stamp:
+        if not find_deletion(store, table, key, &stamp) or table.deleted.evicted:
+            boxed, evicted = deletion_of(store, key, change)
+            stamp = unboxed_stamp(boxed)
+        if stamp.clock or stamp.origin:
             add_deleted(&batch.deletions, key, stamp, evicted)
             batch.count += 1
         return True

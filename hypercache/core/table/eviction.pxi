@@ -20,25 +20,36 @@ cdef struct Victim:
     uint32_t slot
 
 
-cdef int evict(Table table) except -1:
-    """Evict the worst records of one sample. Return their number, or 0 if no record is eligible.
+cdef inline bint is_flagged(slots, uint32_t slot) except -1:
+    """Return whether a sequence with one flag per slot, or None for all, includes a slot."""
+    if slots is None:
+        return True
+    if type(slots) is bytearray and slot < PyByteArray_GET_SIZE(slots):
+        return PyByteArray_AS_STRING(slots)[slot] != 0
+    if type(slots) is bytes and slot < PyBytes_GET_SIZE(slots):
+        return PyBytes_AS_STRING(slots)[slot] != 0
+    return slots[slot]
 
-    A large table evicts several records at once and samples `table.samples` records for each. It evicts only one if evictions are
-    replicated, because that costs more than sampling.
+
+cdef int evict(Table table, slots, int most) except -1:
+    """Evict the worst records of one sample of the flagged slots. Return their number, or 0 if no record is eligible.
+
+    A large table evicts several records at once and samples `table.samples` records for each. It evicts only one if evictions
+    leave tombstones, because that costs more than sampling.
     """
     cdef Victim found[SAMPLED_MAX_COUNT]
     cdef Victim worst[SAMPLED_MAX_COUNT]
     cdef Victim* each
     cdef int samples = min(max(table.samples, 1), SAMPLED_MAX_COUNT)
     cdef int wanted = <int>min(
-        <uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT), 1 + (table.root.count >> EVICTED_SHARE_BITS)
+        <uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT, most), 1 + (table.root.count >> EVICTED_SHARE_BITS)
     )
     cdef int i, index, count, chosen = 0, evicted = 0
-    if table.dirty is not None and not table.alone:
+    if table.dirty is not None and not (table.alone or table.forgets_volatile):
         wanted = 1
     if table.policy == S3FIFO:
-        return s3fifo_evict(table, wanted)
-    count = next_sample(table, found, samples * wanted, table.owned)
+        return s3fifo_evict(table, slots, wanted)
+    count = next_sample(table, found, samples * wanted, slots)
     # A separate loop: no branch depends on a record, so the cache misses overlap.
     for i in range(count):
         found[i].score = score_of(table, record_in(found[i].entry))
@@ -55,11 +66,11 @@ cdef int evict(Table table) except -1:
         worst[index] = each[0]
     for i in range(chosen):
         evicted += evict_unless_pinned(table, &worst[i])
-    prefetch_next_sample(table, count)
+    prefetch_next_sample(table, count, slots)
     return evicted
 
 
-cdef void prefetch_next_sample(Table table, int count) noexcept:
+cdef void prefetch_next_sample(Table table, int count, slots) noexcept:
     """Prefetch about `count` records for the next sample, as long as they are in small slots of the same group."""
     cdef Node* group
     cdef Node* leaf
@@ -72,6 +83,8 @@ cdef void prefetch_next_sample(Table table, int count) noexcept:
     if group.ptr == NULL:
         return
     for which in range(table.hand.digits[1], fanout(1)):
+        if not is_flagged(slots, table.hand.digits[0] << 7 | which):
+            continue
         leaf = child_at(group, which)
         if count <= 0 or leaf.size > SAMPLED_MAX_COUNT // 2:
             return
@@ -113,7 +126,7 @@ cdef int next_sample(Table table, Victim* found, int count, owned) except -1:
             prefetch((leaf + PREFETCH_DISTANCE).ptr)
         slot = table.hand.digits[0] << 7 | table.hand.digits[1]
         entries = <uint64_t*>leaf.ptr
-        pos = table.hand_bucket if owned is None or owned[slot] else leaf.size
+        pos = table.hand_bucket if is_flagged(owned, slot) else leaf.size
         while pos < leaf.size and have < count and not (expiring or around):
             # Branchless: occupancy is random, and a misprediction costs as much as scanning 10 buckets.
             found[have].entry, found[have].slot = entries[pos], slot
@@ -162,21 +175,25 @@ cdef int evict_victim(Table table, Victim* found) except -1:
     """Remove an expired or evicted record, and record the deletion for replication and client invalidation."""
     cdef Record* record = record_in(found.entry)
     cdef bint expired = table.has_expired(record) and not table.importing
+    cdef bint had_deadline = record.key_size & EXPIRES != 0
+    cdef Stamp stamp = Stamp(record.clock, origin_of(record, table.own))
+    cdef bytes key
     table.expired += expired
     table.evicted += not expired
     if table.victims is not None:
-        table.victims.append((key_of(record), stamp_from(record.clock, origin_of(record, table.own)) if expired else None))
+        table.victims.append((key_of(record), boxed_stamp(stamp) if expired else None))
     if expired and table.invalidated is not None:
         table.invalidated[key_of(record)] = 0
     if table.dirty is None:
         return unlink_victim(table, found)
     key = key_of(record)
-    stamp = stamp_from(record.clock, origin_of(record, table.own)) if expired else table.next_stamp()
     unlink_victim(table, found)
     if not expired:
+        table.clock += 1
+        stamp = Stamp(table.clock, table.own)
         table.dirty[key] = 0
     if not table.alone:
-        add_tombstone(table, found.slot, key, stamp)
+        note_removal(table, found.slot, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), stamp, had_deadline)
     return 0
 
 
@@ -197,7 +214,7 @@ cdef int unlink_victim(Table table, Victim* found) except -1:
         pos += 1
         if pos == leaf.size:
             pos = 0
-    table.remove_at(&path, pos, False)
+    table.remove_at(found.slot, &path, pos, False)
     return 0
 
 
@@ -229,7 +246,7 @@ cdef int sample_records(Table table, Record** found, int count, bint expiring, o
             depth += 1
         position.length = depth
         tries += 1
-        if owned is None or owned[position.digits[0] << 7 | position.digits[1]] or tries == 8:
+        if is_flagged(owned, position.digits[0] << 7 | position.digits[1]) or tries == 8:
             break
     first = position.digits[0] << 7 | position.digits[1]
     leaf = node
@@ -239,7 +256,7 @@ cdef int sample_records(Table table, Record** found, int count, bint expiring, o
             return have
         if position.digits[position.length - 1] + PREFETCH_DISTANCE < fanout(position.length - 1):
             prefetch((leaf + PREFETCH_DISTANCE).ptr)
-        if owned is None or owned[which]:
+        if is_flagged(owned, which):
             have = sample_leaf(table, leaf, found, have, count, expiring, around)
             if have >= count:
                 return have

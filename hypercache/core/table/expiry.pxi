@@ -8,6 +8,7 @@ cdef class Expiry:
     cdef Table table
     cdef int limit, left, seen, removed
     cdef list removed_keys
+    cdef RunningDigest* digest  # of the current slot
 
     def __cinit__(self, Table table, int limit, bint named):
         self.table = table
@@ -18,6 +19,8 @@ cdef class Expiry:
         """Remove the expired records below a node and update its earliest deadline."""
         cdef int which, before = self.removed
         cdef int64_t due = NEVER
+        if depth == SLOT_DEPTH:
+            self.digest = running_digest(self.table, slot, node)
         if depth >= SLOT_DEPTH and node.size != FORK:
             self.expire_leaf(node, slot, used)
         else:
@@ -37,6 +40,7 @@ cdef class Expiry:
         if depth == SLOT_DEPTH and self.removed > before:
             self.table.changes += 1
             node.version = self.table.changes
+            digest_with(self.table, self.digest, NULL)
 
     cdef void expire_leaf(self, Node* leaf, uint32_t slot, Py_ssize_t* used):
         cdef Table table = self.table
@@ -74,6 +78,7 @@ cdef class Expiry:
             self.removed += 1
             self.left -= 1
             used[0] -= record_memory(record)
+            self.digest = digest_without(table, self.digest, record)
             note_change(table, record)
             table.retire_record(record, needed)
         leaf.due = due

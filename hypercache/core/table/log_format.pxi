@@ -175,10 +175,10 @@ cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1
 cdef bint add_deletion_frame(FrameWriter* frames, store, Table table, bytes key) except -1:
     """Append the tombstone of a missing key. Return False if it has none."""
     cdef uint8_t* ptr
-    stamp = tombstone_of(table, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)), key, PyBytes_GET_SIZE(key))
-    if stamp is None or stamp <= store.floor:
+    cdef Stamp stamp
+    if not find_deletion(store, table, key, &stamp):
         return False
-    ptr = begin_record(frames, DELETE_RECORD, unboxed_stamp(stamp), PyBytes_GET_SIZE(key), 0, 0)
+    ptr = begin_record(frames, DELETE_RECORD, stamp, PyBytes_GET_SIZE(key), 0, 0)
     memcpy(ptr + RECORD_HEAD_BYTES + frames.store_size, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
     end_frame(ptr)
     return True
@@ -482,14 +482,13 @@ cdef class RecordApplier:
     """Applies records to a store without journaling them (`hypercache.store.replica.apply_put`, `apply_delete`)."""
 
     cdef Table table
-    cdef object store, tombstones
-    cdef bint has_tombstones
+    cdef object store
+    cdef dict slot_floors
     cdef uint64_t floor_clock, floor_origin
 
     def __cinit__(self, store):
         self.store, self.table = store, store.table
-        self.tombstones = self.table.deleted
-        self.has_tombstones = bool(self.tombstones.count or self.tombstones.floors)
+        self.slot_floors = self.table.deleted.floors
         self.floor_clock, self.floor_origin = store.floor >> 64, store.floor & 0xFFFFFFFFFFFFFFFF
 
     cdef bint accepts_delta(self, IncomingDelta* delta) noexcept:
@@ -498,8 +497,6 @@ cdef class RecordApplier:
 
     cdef bint apply_logged_delta(self, IncomingDelta* delta, replay) except -1:
         """Apply an accepted delta. Return False if its commands do not run."""
-        # Python leaves a tombstone if the value has expired.
-        self.has_tombstones = self.has_tombstones or delta.deadline != 0
         return apply_delta(self.store, self.table, delta, replay)
 
     cdef int apply(
@@ -525,6 +522,8 @@ cdef class RecordApplier:
         cdef Record* record
         cdef Argument value, tags
         cdef uint32_t kind = 0
+        cdef Stamp deleted
+        cdef bint had_deadline
         value.ptr, value.size, tags.size = key + size, value_bytes, 0
         if not clock and not origin:
             return 0
@@ -544,25 +543,26 @@ cdef class RecordApplier:
         if record != NULL:
             if clock < record.clock or (clock == record.clock and origin <= origin_of(record, table.own)):
                 return NOT_NEWER
-        elif self.has_tombstones:
-            stamp = stamp_from(clock, origin)
-            if stamp <= (tombstone_of(table, slot, key, size) or 0) or stamp <= self.tombstones.floors.get(slot, 0):
+        elif self.slot_floors and stamp_from(clock, origin) <= self.slot_floors.get(slot, 0):
+            return NOT_NEWER
+        elif find_tombstone(table, slot, key, size, &deleted):
+            if not is_later_stamp(Stamp(clock, origin), deleted):
                 return NOT_NEWER
+            discard_tombstone(table, slot, key, size)
         if clock > table.clock:
             table.clock = clock
         if operation != DELETE_RECORD:
             table.write(
                 key, size, value.ptr, value.size, kind, deadline, clock, origin, slot, hashed, &tags if tags.size else NULL, False
             )
-            discard_tombstone(table, slot, key, size)
             if kind and value.ptr[0] == EXPIRING_CODE:
                 self.store.watch_deadline(PyBytes_FromStringAndSize(key, size), soonest_in_packed(value.ptr, value.size))
             return APPLIED
+        had_deadline = record != NULL and record.key_size & EXPIRES != 0
         table.end_lease(key, size, slot)
         if record != NULL:
             table.remove(key, size, slot, hashed)
-        self.tombstones.bury(slot, PyBytes_FromStringAndSize(key, size), stamp_from(clock, origin))
-        self.has_tombstones = True
+        note_removal(table, slot, key, size, Stamp(clock, origin), had_deadline)
         return APPLIED
 
 

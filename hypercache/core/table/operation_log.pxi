@@ -18,9 +18,6 @@ cdef size_t CHAIN_MAX_BYTES = OPERATION_LOG_KEY_MAX_BYTES
 cdef size_t CHAIN_MAX_COUNT = OPERATION_LOG_KEY_MAX_COUNT
 cdef size_t CHAIN_STEP_BYTES = OPERATION_LOG_STEP_BYTES
 
-cdef struct Stamp:
-    uint64_t clock, origin
-
 cdef struct IncomingDelta:
     # The commands that lead from one version of a key to another. It owns none of the bytes.
     Argument store, key, commands

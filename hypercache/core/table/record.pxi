@@ -180,6 +180,10 @@ cdef inline bytes key_of(Record* record):
     return PyBytes_FromStringAndSize(key_ptr(record), key_size(record))
 
 
+cdef struct Stamp:
+    uint64_t clock, origin
+
+
 cdef inline object stamp_from(uint64_t clock, uint64_t origin):
     return (<object>clock << 64) | origin
 

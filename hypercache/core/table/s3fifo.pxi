@@ -109,7 +109,7 @@ cdef void s3fifo_admit(Table table, Record* record, uint32_t slot, uint64_t hash
     cdef S3Fifo* fifo = &table.s3fifo
     cdef uint32_t state = fifo.phase | IN_SMALL
     cdef uint32_t weight = <uint32_t>min(record_memory(record), <Py_ssize_t>ENTRY_WEIGHT_MAX)
-    if table.owned is not None and not table.owned[slot]:
+    if not is_flagged(table.owned, slot):
         s3fifo_touch(table, record, 0)
     elif readmit_ghost(table, hashed):
         s3fifo_touch(table, record, 1)
@@ -127,15 +127,15 @@ cdef void s3fifo_admit(Table table, Record* record, uint32_t slot, uint64_t hash
 
 # Eviction
 
-cdef int s3fifo_evict(Table table, int wanted) except -1:
+cdef int s3fifo_evict(Table table, slots, int wanted) except -1:
     """Evict about `wanted` records, which is at most `EVICTED_MAX_COUNT`. Return their number."""
     cdef Victim found[HAND_BATCH_COUNT]
     cdef int i, evicted = 0
-    while wanted and take_from_queue(table, table.owned, found):
+    while wanted and take_from_queue(table, slots, found):
         evicted += evict_unless_pinned(table, found)
         wanted -= 1
     if wanted:
-        for i in range(turn_hand(table, table.owned, found, 2 * wanted - 1)):
+        for i in range(turn_hand(table, slots, found, 2 * wanted - 1)):
             evicted += evict_unless_pinned(table, &found[i])
     return evicted
 
@@ -151,13 +151,13 @@ cdef bint take_from_queue(Table table, slots, Victim* found) except -1:
         if not is_queue_above(table, 0):
             break
         entry = pop_entry(table)
-        if slots is not table.owned and slots is not None and not slots[entry.slot] and push_entry(table, entry):
+        if slots is not table.owned and not is_flagged(slots, entry.slot) and push_entry(table, entry):
             continue
         found.entry, found.slot = find_queued(table, &entry), entry.slot
         record = record_in(found.entry)
         if record == NULL:
             continue
-        if slots is not None and not slots[entry.slot]:
+        if not is_flagged(slots, entry.slot):
             move_to_main(record)
         elif table.has_expired(record):
             move_to_main(record)

@@ -38,10 +38,12 @@ cdef class Memory:
         used: bytes used by records.
         overhead: other bytes that count towards the limit.
         bound: the limit in bytes; 0 for none.
+        is_capped: whether the limit is that of a replica, which refuses writes and evicts nothing.
         evicting: the table that was last chosen to evict for the limit, or None.
     """
 
     cdef public Py_ssize_t used, overhead, bound
+    cdef public bint is_capped
     cdef public Table evicting
     # Usage after the last write that left it over the limit, and the usage up to which writes need no eviction.
     cdef int64_t minimum, ahead
@@ -96,6 +98,8 @@ cdef class Table:
     cdef object deleted
     # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot
+    cdef list removals
+    cdef public bint forgets_volatile, forgets_any  # see `hypercache.store.table.Table`
     # The store's `MissingKeys` and its byte for each slot; None until a missing key is watched.
     cdef object missing
     cdef bytearray missing_slots
@@ -119,6 +123,7 @@ cdef class Table:
     # The store's memory limit, and its use in addition to the records when that was last measured.
     cdef public Py_ssize_t limit, overhead
     cdef S3Fifo s3fifo
+    cdef RunningDigest* digests  # by slot (digests.pxi); NULL until they are needed
 
     def __cinit__(self, origin, rng, Memory memory=None):
         self.root.due = NEVER
@@ -134,6 +139,7 @@ cdef class Table:
     def __dealloc__(self):
         cdef Py_ssize_t used = 0
         s3fifo_clear(self)
+        free(self.digests)
         free_subtree(&self.root, 0, -1, &used, NO_MINIMUM, None)
         if self.memory is not None:
             self.memory.used -= self.bytes_used
@@ -144,7 +150,7 @@ cdef class Table:
 
     @tombstones.setter
     def tombstones(self, tombstones):
-        self.deleted, self.deleted_by_slot = tombstones, tombstones.by_slot
+        self.deleted, self.deleted_by_slot, self.removals = tombstones, tombstones.by_slot, tombstones.removals
 
     def report_writes(self, missing):
         """Call ``missing.discard`` with each key that is written in one of ``missing.slots``."""
@@ -404,6 +410,22 @@ cdef class Table:
             return key_of(record_in(found.entry))
         return None
 
+    def evict_among(self, slots, int count, Py_ssize_t size, list victims):
+        """Evict from the flagged slots until `count` keys or `size` bytes are gone. Return the number of keys.
+
+        Unless it is None, `victims` gets each key, with its stamp if it had expired.
+        """
+        cdef Py_ssize_t before = self.bytes_used
+        cdef int evicted = 0, some = 1
+        self.victims = victims
+        try:
+            while some and evicted < count and before - self.bytes_used < size:
+                some = evict(self, slots, count - evicted)
+                evicted += some
+        finally:
+            self.victims = None
+        return evicted
+
     # Slots
 
     def slots(self, bint sure=True):
@@ -545,7 +567,7 @@ cdef class Table:
                 continue
             if deadline:
                 until = min(until, deadline)
-            total += self.digest_of(record)
+            total += record_digest(record, self.own)
         return total, since, until
 
     # Sampling
@@ -720,6 +742,7 @@ cdef class Table:
         self.tagged, other.tagged = other.tagged, self.tagged
         self.bytes_used, other.bytes_used = other.bytes_used, self.bytes_used
         self.changes, other.changes = other.changes, self.changes
+        self.digests, other.digests = other.digests, self.digests
         self.expiring_from, other.expiring_from = other.expiring_from, self.expiring_from
         self.marked, other.marked = other.marked, self.marked
         self.marks, other.marks = other.marks, self.marks
@@ -881,6 +904,7 @@ cdef class Table:
         cdef Record* record = NULL
         cdef Record* old = NULL
         cdef Node* node
+        cdef RunningDigest* digest
         cdef int had = 0
         cdef uint32_t flags = <uint32_t>size | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
         cdef size_t whole = HEAD_BYTES + size + length + tail_size(flags)
@@ -920,6 +944,7 @@ cdef class Table:
             if old != NULL:
                 record.used = old.used
                 used -= record_memory(old)
+        digest = digest_without(self, running_digest(self, slot, path.nodes[SLOT_DEPTH]), old)
         fill_record(record, flags | AFTER_SNAPSHOT if younger else flags, clock, value, length, kind)
         set_tail(record, deadline, EXTENSION_MARK if is_extended else origin)
         if is_extended:
@@ -928,6 +953,7 @@ cdef class Table:
             used += record_memory(record)
         index_record(self, node, entry, record, old, hashed)
         count_write(self, &path, entry == NULL, had, deadline)
+        digest_with(self, digest, record)
         note_change(self, record)
         if used:
             self.account(used)
@@ -967,6 +993,7 @@ cdef class Table:
         cdef Node* leaf
         cdef uint64_t* entry
         cdef Record* record
+        cdef RunningDigest* digest
         if self.flushed or self.reader != NULL or node.ptr == NULL or child_at(node, slot >> 7).ptr == NULL:
             return False
         node = child_at(child_at(node, slot >> 7), slot & 127)
@@ -984,12 +1011,14 @@ cdef class Table:
             HEAD_BYTES + key.size + value.size
         ):
             return False
+        digest = digest_without(self, running_digest(self, slot, node), record)
         record.clock = self.clock
         record.value_size = <uint32_t>value.size | kind
         memcpy(value_ptr(record), value.ptr, value.size)
         self.count_use(record)
         self.changes += 1
         node.version = self.changes
+        digest_with(self, digest, record)
         note_change(self, record)
         return True
 
@@ -999,6 +1028,7 @@ cdef class Table:
         cdef Py_ssize_t used = 0
         cdef uint64_t* entry
         cdef Node* node
+        cdef bint needed
         if self.flushed:
             restore(self, slot)
         if not walk(&self.root, slot, hashed, False, &path, &used):
@@ -1007,12 +1037,11 @@ cdef class Table:
         entry = entry_of(node, hashed, key, size) if node.ptr != NULL else NULL
         if entry == NULL:
             return False
-        self.remove_at(
-            &path, <uint32_t>(entry - <uint64_t*>node.ptr), self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
-        )
+        needed = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
+        self.remove_at(slot, &path, <uint32_t>(entry - <uint64_t*>node.ptr), needed)
         return True
 
-    cdef inline void remove_at(self, Path* path, uint32_t pos, bint needed) noexcept:
+    cdef inline void remove_at(self, uint32_t slot, Path* path, uint32_t pos, bint needed) noexcept:
         """Remove the record in a bucket of the path's leaf.
 
         ``needed`` is true if the active snapshot has not read that leaf yet.
@@ -1021,10 +1050,13 @@ cdef class Table:
         cdef Record* record = record_in((<uint64_t*>leaf.ptr)[pos])
         cdef Py_ssize_t used = 0
         cdef int depth, had = 1 if record.key_size & EXPIRES else 0
+        cdef RunningDigest* digest
         note_change(self, record)
+        digest = digest_without(self, running_digest(self, slot, path.nodes[SLOT_DEPTH]), record)
         remove_entry(<uint64_t*>leaf.ptr, leaf.size, pos)
         self.changes += 1
         path.nodes[SLOT_DEPTH].version = self.changes
+        digest_with(self, digest, NULL)
         for depth in range(path.last + 1):
             path.nodes[depth].count -= 1
             path.nodes[depth].expiring -= had
@@ -1045,6 +1077,7 @@ cdef class Table:
         cdef int depth, had, has = 1 if deadline else 0
         cdef uint32_t flags
         cdef size_t whole
+        cdef RunningDigest* digest
         cdef bint kept
         cdef bint younger = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
         self.end_lease(key, size, slot)
@@ -1063,6 +1096,7 @@ cdef class Table:
         )
         whole = HEAD_BYTES + key_size(old) + value_size(old) + tail_size(flags)
         used = allocation_size(whole) - allocation_size(size_of(old))
+        digest = digest_without(self, running_digest(self, slot, path.nodes[SLOT_DEPTH]), old)
         kept = younger and not old.key_size & AFTER_SNAPSHOT
         if kept:
             record = <Record*>hc_alloc(whole)
@@ -1084,6 +1118,7 @@ cdef class Table:
         note_change(self, record)
         self.changes += 1
         path.nodes[SLOT_DEPTH].version = self.changes
+        digest_with(self, digest, record)
         for depth in range(path.last + 1):
             node = path.nodes[depth]
             node.expiring += has - had
@@ -1158,27 +1193,6 @@ cdef class Table:
             return NULL
         group = child_at(&self.root, slot >> 7)
         return NULL if group.ptr == NULL else child_at(group, slot & 127)
-
-    cdef uint64_t digest_of(self, Record* record) except? 0:
-        cdef uint8_t[272] short
-        cdef uint8_t* text = short
-        cdef size_t size = key_size(record)
-        cdef uint64_t halves[2]
-        cdef uint64_t digest
-        cdef int i
-        if size > 256:
-            text = <uint8_t*>malloc(size + 16)
-            if text == NULL:
-                raise MemoryError
-        halves[0] = record.clock
-        halves[1] = origin_of(record, self.own)
-        for i in range(16):
-            text[i] = <uint8_t>(halves[i >> 3] >> (56 - 8 * (i & 7)))
-        memcpy(text + 16, key_ptr(record), size)
-        digest = hc_xxh64(text, size + 16)
-        if text != short:
-            free(text)
-        return digest
 
     cdef int limit_garbage(self) except -1:
         """Free the oldest removed tree if too many wait: clients can flush faster than `release` is called."""

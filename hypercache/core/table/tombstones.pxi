@@ -7,7 +7,7 @@ cdef enum:
     PACKED_STAMP_BYTES = 16
 
 
-cdef inline object read_stamp(const char* ptr):
+cdef inline UnsignedWide read_stamp(const char* ptr) noexcept:
     cdef UnsignedWide stamp
     memcpy(&stamp, ptr, PACKED_STAMP_BYTES)
     return stamp
@@ -61,31 +61,16 @@ cdef class KeyStamps:
         return stamp
 
     def __setitem__(self, bytes key not None, UnsignedWide stamp):
-        cdef Argument name
-        cdef uint64_t hashed
-        cdef DictEntry* entry
-        view_bytes(key, &name)
-        hashed = hash_of(name.ptr, name.size)
-        entry = bucket_entry(dict_bucket(&self.entries, hashed, &name)[0])
-        if entry == NULL:
-            entry = dict_add(&self.entries, hashed, &name, PACKED_STAMP_BYTES)
-            if entry == NULL:
-                raise MemoryError
-        memcpy(entry_payload(entry), &stamp, PACKED_STAMP_BYTES)
+        self.put(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), Stamp(<uint64_t>(stamp >> 64), <uint64_t>stamp))
 
     def __delitem__(self, bytes key not None):
-        cdef Argument name
-        cdef DictEntry* entry
-        view_bytes(key, &name)
-        entry = dict_unlink(&self.entries, &name)
-        if entry == NULL:
+        if not self.remove(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)):
             raise KeyError(key)
-        dict_free_entry(&self.entries, entry, PACKED_STAMP_BYTES)
 
     def get(self, bytes key not None, other=None):
         """Return a key's stamp, or the default if it is absent."""
-        stamp = self.find(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-        return other if stamp is None else stamp
+        cdef Stamp stamp
+        return boxed_stamp(stamp) if self.find(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), &stamp) else other
 
     def items(self):
         """Return a list of each key and its stamp."""
@@ -95,13 +80,54 @@ cdef class KeyStamps:
             pairs.append((member_bytes(self.entries.ptr[i]), read_stamp(entry_payload(self.entries.ptr[i]))))
         return pairs
 
-    cdef object find(self, const char* key, size_t size):
-        """Return a key's stamp, or None."""
-        cdef Argument name
-        cdef DictEntry* entry
-        name.ptr, name.size = key, size
-        entry = dict_find(&self.entries, &name)
-        return None if entry == NULL else read_stamp(entry_payload(entry))
+    def later_than(self, UnsignedWide stamp):
+        """Like `items`, but only those with a later stamp."""
+        cdef uint32_t i
+        cdef list pairs = []
+        for i in range(self.entries.count):
+            if read_stamp(entry_payload(self.entries.ptr[i])) > stamp:
+                pairs.append((member_bytes(self.entries.ptr[i]), read_stamp(entry_payload(self.entries.ptr[i]))))
+        return pairs
+
+    def latest(self):
+        """Return the latest stamp; 0 if there is none."""
+        cdef uint32_t i
+        cdef UnsignedWide stamp = 0
+        for i in range(self.entries.count):
+            if read_stamp(entry_payload(self.entries.ptr[i])) > stamp:
+                stamp = read_stamp(entry_payload(self.entries.ptr[i]))
+        return stamp
+
+    cdef bint find(self, const char* key, size_t size, Stamp* stamp) noexcept:
+        """Return whether a key is present. If so, set `stamp`."""
+        cdef Argument name = Argument(key, size)
+        cdef DictEntry* entry = dict_find(&self.entries, &name)
+        cdef UnsignedWide packed
+        if entry == NULL:
+            return False
+        packed = read_stamp(entry_payload(entry))
+        stamp[0] = Stamp(<uint64_t>(packed >> 64), <uint64_t>packed)
+        return True
+
+    cdef int put(self, const char* key, size_t size, Stamp stamp) except -1:
+        cdef Argument name = Argument(key, size)
+        cdef uint64_t hashed = hash_of(key, size)
+        cdef UnsignedWide packed = <UnsignedWide>stamp.clock << 64 | <UnsignedWide>stamp.origin
+        cdef DictEntry* entry = bucket_entry(dict_bucket(&self.entries, hashed, &name)[0])
+        if entry == NULL:
+            entry = dict_add(&self.entries, hashed, &name, PACKED_STAMP_BYTES)
+            if entry == NULL:
+                raise MemoryError
+        memcpy(entry_payload(entry), &packed, PACKED_STAMP_BYTES)
+        return 0
+
+    cdef bint remove(self, const char* key, size_t size) noexcept:
+        """Remove a key. Return False if it is absent."""
+        cdef Argument name = Argument(key, size)
+        cdef DictEntry* entry = dict_unlink(&self.entries, &name)
+        if entry != NULL:
+            dict_free_entry(&self.entries, entry, PACKED_STAMP_BYTES)
+        return entry != NULL
 
 
 @cython.final

@@ -1,5 +1,9 @@
 # The steps of `Table.write`, in order.
 
+from hypercache.limits import RECENT_REMOVALS_MAX_BYTES
+
+cdef Py_ssize_t _REMOVALS_MAX_BYTES = RECENT_REMOVALS_MAX_BYTES
+
 
 cdef inline int prepare_write(Table table, const char* key, size_t size, uint32_t slot) except -1:
     """Stop waiting for a key, end its fill lease, and restore its slot after a lazy flush."""
@@ -11,26 +15,55 @@ cdef inline int prepare_write(Table table, const char* key, size_t size, uint32_
     return 0
 
 
-cdef inline object tombstone_of(Table table, uint32_t slot, const char* key, size_t size):
-    """Return the stamp of a key's tombstone, or None."""
-    stamps = table.deleted_by_slot.get(slot) if table.deleted_by_slot else None
-    return None if stamps is None else (<KeyStamps?>stamps).find(key, size)
+cdef inline bint find_tombstone(Table table, uint32_t slot, const char* key, size_t size, Stamp* stamp) except -1:
+    """Return whether a key has a tombstone or was removed recently. If so, set `stamp`."""
+    cdef KeyStamps stamps = table.deleted_by_slot.get(slot) if table.deleted_by_slot else None
+    if stamps is not None and stamps.find(key, size, stamp):
+        return True
+    if table.removals:
+        for stamps in table.removals:
+            if stamps.find(key, size, stamp):
+                return True
+    return False
+
+
+cdef inline bint find_deletion(store, Table table, bytes key, Stamp* stamp) except -1:
+    """Like `find_tombstone`, but ignore a deletion that a flush covers."""
+    cdef const char* name = PyBytes_AS_STRING(key)
+    if not find_tombstone(table, slot_of(name, PyBytes_GET_SIZE(key)), name, PyBytes_GET_SIZE(key), stamp):
+        return False
+    floor = store.floor
+    return not floor or is_later_stamp(stamp[0], unboxed_stamp(floor))
 
 
 cdef inline int discard_tombstone(Table table, uint32_t slot, const char* key, size_t size) except -1:
     """Remove the tombstone of a key that was written again, if it has one."""
     cdef Py_ssize_t before
-    if tombstone_of(table, slot, key, size) is None:
+    cdef Stamp stamp
+    cdef KeyStamps stamps
+    if table.removals:
+        for stamps in table.removals:
+            stamps.remove(key, size)
+    stamps = table.deleted_by_slot.get(slot) if table.deleted_by_slot else None
+    if stamps is None or not stamps.find(key, size, &stamp):
         return 0
     before = table.deleted.used_bytes
     table.deleted.discard(slot, PyBytes_FromStringAndSize(key, size))
     return account_tombstones(table, before)
 
 
-cdef inline int add_tombstone(Table table, uint32_t slot, bytes key, stamp) except -1:
-    """Add the tombstone of a key that this node has removed."""
-    cdef Py_ssize_t before = table.deleted.used_bytes
-    table.deleted.bury(slot, key, stamp)
+cdef inline int note_removal(Table table, uint32_t slot, const char* key, size_t size, Stamp stamp, bint had_deadline) except -1:
+    """Remember that a key without a tombstone was removed (`hypercache.store.replica.note_removal`)."""
+    cdef KeyStamps latest
+    cdef Py_ssize_t before
+    if table.forgets_any or (table.forgets_volatile and had_deadline):
+        latest = table.removals[0]
+        if latest.entries.bytes_used < _REMOVALS_MAX_BYTES and not table.deleted.unpublished:
+            return latest.put(key, size, stamp)
+        table.deleted.add_removal(PyBytes_FromStringAndSize(key, size), boxed_stamp(stamp))
+        return 0
+    before = table.deleted.used_bytes
+    table.deleted.bury(slot, PyBytes_FromStringAndSize(key, size), boxed_stamp(stamp))
     return account_tombstones(table, before)
 
 

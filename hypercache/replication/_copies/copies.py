@@ -128,12 +128,17 @@ class Copies:
 
     def is_one_way(self, store: Store) -> bool:
         """Return whether `replaces_one_way` applies to a store. With a storage tier, a key that the primary lacks may exist."""
-        return store.level == ASYNC and store.backing is None and not merges_all_writes(store) and self.replaces_one_way
+        return store.backing is None and self.drops_floor_of(store)
 
-    def replaced_by(self, node_id: int, store: Store) -> int:
+    def drops_floor_of(self, store: Store) -> bool:
+        """Return whether `replaces_one_way` applies to the floor of a store, if that is unsharded."""
+        return store.level == ASYNC and not merges_all_writes(store) and self.replaces_one_way
+
+    def replaced_by(self, node_id: int, store: Store, *, for_floor: bool = False) -> int:
         """Return the slots of a store in which this node must drop what a member lacks, because that is their primary."""
         report, committed = self.reports.by_node.get(node_id), self._ring.committed
-        if self.is_settled or report is None or self._ring.view is not committed or not self.is_one_way(store):
+        applies = self.drops_floor_of if for_floor else self.is_one_way
+        if self.is_settled or report is None or self._ring.view is not committed or not applies(store):
             return 0
         return self.of(store.name).replaced_by(node_id, report.copies.of(store.name))
 

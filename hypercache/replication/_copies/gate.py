@@ -24,7 +24,7 @@ from hypercache.store._relocation import is_swap_floor
 from hypercache.wire import Operation
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.changes.units import Part
     from hypercache.cluster_state.state import ControlState
@@ -79,7 +79,7 @@ class CopyGate:
     ) -> None:
         self.discarded = self.merged = 0
         self.on_merge: Listeners[[]] = Listeners()
-        self.arriving: Listeners[[int, str, Sequence[tuple[bytes, int]]]] = Listeners()
+        self.arriving: Listeners[[int, str, Iterable[tuple[bytes, int]]]] = Listeners()
         self._keyspace = keyspace
         self._replicator = replicator
         self._ring = replicator.ring
@@ -226,7 +226,8 @@ class CopyGate:
         report = self._judged(link.node_id)
         if report is None and self._copies.is_settled:
             return True
-        versions = list(versions)
+        if report is not None:
+            versions = list(versions)
         is_accepted = report is None or self._accepts(link.node_id, report, name, versions, is_own_write=False)
         if is_accepted and not self._copies.is_settled:
             self.arriving(link.node_id, name, versions)
@@ -259,7 +260,7 @@ class CopyGate:
         verdict, unheld = Verdict.ACCEPT, Verdict.ACCEPT if is_swap else Verdict.REFUSE
         if report is not None:
             verdict = self._verdict(node_id, report, name, slot, is_own_write=True, unheld=unheld)
-        if verdict is Verdict.DISCARD and view.unsharded and self._copies.is_one_way(store):
+        if verdict is Verdict.DISCARD and view.unsharded and self._copies.drops_floor_of(store):
             return False
         serves = self.serves(name, slot)
         is_planned = view.unsharded and node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
@@ -279,12 +280,12 @@ class CopyGate:
     def _keeps_flush(self, report: Report, store: Store) -> bool:
         """Return True if a member's flush counts although its copy is replaced, as a write to an independent key does.
 
-        A sharded store has no one primary that could discard a flush, and the storage tier's records cannot be written again.
+        A sharded store has no one primary that could discard a flush. Overwriting cannot restore a storage tier's records.
         """
         is_sharded = not self._copies.of(store.name).placement.view.unsharded
         return (
             is_sharded
-            or store.backing is not None
+            or (store.backing is not None and not self._copies.drops_floor_of(store))
             or not has_majority_side(self._state())
             or self._merges_if_independent(report, store, b"")
         )

@@ -90,5 +90,4 @@ def _takes_value(write: OfferedWrite, store: Store) -> bool:
     if store.contains(write.key):
         return not write.is_blind
     # The key may have been deleted after that write. A miss is always right in a store that evicts, and an old value is not.
-    is_evictable = store.policy.evicts and (bool(write.deadline) or not store.policy.volatile_only)
-    return not is_evictable or stamp > store.latest_lost_tombstone
+    return not store.may_evict(write.deadline) or stamp > store.latest_lost_tombstone

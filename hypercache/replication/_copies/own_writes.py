@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.dispatcher import Sink
@@ -66,6 +67,15 @@ class OwnWrites(Sink):
         if change is None or not change.follows or not store.table.stamp_of(key):
             return store.last_stamp(key)
         return change.follows if self.includes(store, change.follows) else 0
+
+    @property
+    def may_be_cut_off(self) -> bool:
+        """Whether this node has not heard from a majority, or its replicas have yet to acknowledge its writes of such a time."""
+        return self._is_listing
+
+    def keep_deletions(self, store: Store) -> None:
+        """Give tombstones to the deletions in a full cache that this node may have to offer."""
+        store.keep_removals(self._replicated.get(store.name, 0), partial(self.includes, store))
 
     def maintain(self) -> None:
         """Follow the acks and the silence of the members. Call it several times per second."""

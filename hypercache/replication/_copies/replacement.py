@@ -14,7 +14,7 @@ import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 from xxhash import xxh64_intdigest
 
-from hypercache.changes.stamps import halves
+from hypercache.changes.stamps import halves, origin_of
 from hypercache.errors import HyperCacheError, LinkLostError
 from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
@@ -26,7 +26,7 @@ from hypercache.wire import Extension, Message, More, Status
 from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine, Sequence
+    from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 
     from twisted.python.failure import Failure
 
@@ -165,16 +165,24 @@ class Replacement:
             self._overwrites.remove(overwrite)
         self._drop(node_id, store, overwrite.stamps)
 
-    def make_way(self, node_id: int, name: str, versions: Sequence[tuple[bytes, int]]) -> None:
+    def make_way(self, node_id: int, name: str, versions: Iterable[tuple[bytes, int]]) -> None:
         """Drop the later versions that would keep a member's records, given as (key, stamp) pairs, from being applied now."""
-        for each in self._overwrites:
-            if (each.node_id, each.store.name) == (node_id, name):
-                later = {key: own for key, stamp in versions if (own := each.stamps.pop(key, 0)) > stamp}
-                try:
-                    self._drop(node_id, each.store, later)
-                    each.arrived += later
-                except _InterruptedError:
-                    each.has_missed = True
+        store = self._keyspace.stores.get(name)
+        overwrites = [each for each in self._overwrites if (each.node_id, each.store.name) == (node_id, name)]
+        if store is None or not (overwrites or store.latest_lost_tombstone):
+            return
+        versions = list(versions)
+        # No comparison lists the recent removals. One by the member itself has only overtaken the record.
+        removed = [key for key, stamp in versions if (own := store.tombstone(key)) > stamp and origin_of(own) != node_id]
+        if removed and self.replaced_slots(node_id, name):
+            store.forget_removals(removed)
+        for each in overwrites:
+            later = {key: own for key, stamp in versions if (own := each.stamps.pop(key, 0)) > stamp}
+            try:
+                self._drop(node_id, each.store, later)
+                each.arrived += later
+            except _InterruptedError:
+                each.has_missed = True
 
     def _drop(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> int:
         """Drop the keys that still have these stamps, and return their slots. A key that has expired since is still in the log."""
@@ -202,7 +210,8 @@ class Replacement:
             check = node_id, store.name
             if store.floor <= store.creation_floor or check in self._confirmed_floors:
                 continue
-            if self._copies.of(store.name).placement.view.unsharded and self.replaced_slots(node_id, store.name) & flags_of((0,)):
+            is_unsharded = self._copies.of(store.name).placement.view.unsharded
+            if is_unsharded and self._copies.replaced_by(node_id, store, for_floor=True) & flags_of((0,)):
                 is_waiting = True
                 if check not in self._floor_checks:
                     self._floor_checks.add(check)
@@ -216,7 +225,7 @@ class Replacement:
         if floor >= offered:
             self._confirmed_floors.add((node_id, store.name))
         elif offered == store.floor:
-            self._require_replaced(node_id, store, flags_of((0,)))
+            self._require_replaced(node_id, store, flags_of((0,)), for_floor=True)
             self._first_drops.setdefault(store.name, store.stamp)
             self._changes.reset(store, floor)
             for job in self._jobs_of(store):
@@ -253,9 +262,9 @@ class Replacement:
     def _jobs_of(self, store: Store) -> list[SyncJob]:
         return [job for jobs in self._anti_entropy.jobs.values() for job in jobs if store.name in job.stores]
 
-    def _require_replaced(self, node_id: int, store: Store, slots: int) -> None:
+    def _require_replaced(self, node_id: int, store: Store, slots: int, *, for_floor: bool = False) -> None:
         is_current = self._keyspace.stores.get(store.name) is store and not self._changes.script_suspended()
-        if not is_current or slots & ~self.replaced_slots(node_id, store.name):
+        if not is_current or slots & ~self._copies.replaced_by(node_id, store, for_floor=for_floor):
             raise _InterruptedError("the copies have changed")
 
     async def _request(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:

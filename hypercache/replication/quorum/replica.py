@@ -55,8 +55,6 @@ if COMPILED:
     from hypercache.core import _compiled
 
 _SKEW_MAX_MS = int(CLOCK_SKEW_MAX_SECONDS * 1000)
-_SLACK_SHARE = 8
-"""A replica accepts writes from primaries up to 1/N above its memory limits."""
 
 
 class QuorumReplica:
@@ -129,7 +127,7 @@ class QuorumReplica:
         if (
             limited
             and any(record.kind != TOMBSTONE for record in message.records)
-            and not (keyspace.make_room(store) or self._has_slack())
+            and not (keyspace.make_room(store) or keyspace.evict_for_replica(store))
         ):
             return QuorumWritten(Status.RETRY_LATER, ())
         records = message.records
@@ -161,13 +159,6 @@ class QuorumReplica:
         """Return the time against which stamps are checked. They never go back, even if all clocks do (consistency.md, rule 7)."""
         latest_ms: int = max(self._store.now_ms, self._keyspace.peak_ms, milliseconds_of(self._store.stamp))
         return latest_ms
-
-    def _has_slack(self) -> bool:
-        """Return True if memory use is within the slack, which makes a primary refuse writes before replicas stall them."""
-        return all(
-            not owner.maxmemory or owner.used_bytes() <= owner.maxmemory + owner.maxmemory // _SLACK_SHARE
-            for owner in (self._store, self._keyspace)
-        )
 
     def copy(self, message: QuorumPull) -> QuorumRecords:
         """Serve a pull by a primary that is taking over, for the slots whose synced epoch matches the request."""

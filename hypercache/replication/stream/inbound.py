@@ -7,6 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.changes._relocation_codec import SWAP
+from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.listeners import Listeners
@@ -31,7 +32,8 @@ class Backlog(NamedTuple):
 
     since: int  # it has all units after this position that another replica may lack
     settled: int  # as in `UnitHead`
-    entries: Sequence[tuple[int, str, bytes, bool]]  # position, store, a key or a batch, and whether it is a batch
+    # The position, the store, a key or a batch, whether it is a batch, and the key's stamp if that is known.
+    entries: Sequence[tuple[int, str, bytes, bool, int]]
 
     def covers(self, position: int) -> bool:
         """Return True if it has everything that a replica at ``position`` lacks."""
@@ -39,11 +41,15 @@ class Backlog(NamedTuple):
 
     def keys_after(self, position: int) -> dict[str, set[bytes]]:
         """Return the keys that changed after a position, by store."""
-        keys: dict[str, set[bytes]] = {}
-        for _, store, data, is_batch in [each for each in self.entries if each[0] > position]:
-            found = [each.key for each in SlotRecords.decode_payload(data).records] if is_batch else [data]
-            keys.setdefault(store, set()).update(found)
-        return keys
+        return {store: set(stamps) for store, stamps in self.versions_after(position).items()}
+
+    def versions_after(self, position: int) -> dict[str, dict[bytes, int]]:
+        """Like `keys_after`, with the last stamp of each key, or 0."""
+        versions: dict[str, dict[bytes, int]] = {}
+        for _, store, data, is_batch, stamp in [each for each in self.entries if each[0] > position]:
+            found = {each.key: stamp_in(each) for each in SlotRecords.decode_payload(data).records} if is_batch else {data: stamp}
+            versions.setdefault(store, {}).update(found)
+        return versions
 
 
 class InboundStream:
@@ -87,7 +93,7 @@ class InboundStream:
         self._records_request = (0, 0)  # boot and number of the last request of anti-entropy that was applied since the last unit
         self._streams = streams
         self._parts: dict[int, Part] = {}
-        self._entries: deque[tuple[int, str, bytes, bool]] = deque()
+        self._entries: deque[tuple[int, str, bytes, bool, int]] = deque()
         self._last_part = self._entries_bytes = self._since = self._settled = 0
         # The changes from this position to `position` have all arrived; 0 for none. The same for earlier ranges.
         self._first = 0
@@ -150,13 +156,13 @@ class InboundStream:
             if boot != self.boot:
                 self.boot, self._settled = boot, 0
         self._first = self._first or first
-        for message, _ in parts:
+        for message, extension in parts:
             if message.operation == SWAP:
                 # The backlog would need all keys of both stores.
                 self._since = head.position
             is_batch = message.operation == _RECORDS
             data = message.value if is_batch else message.key
-            self._entries.append((head.position, message.store, data, is_batch))
+            self._entries.append((head.position, message.store, data, is_batch, extension.stamp))
             self._entries_bytes += len(data) + _ENTRY_BYTES
         # Records may overtake a unit of several parts. They are then newer than it, and only the next unit matches them.
         self.torn, self._records_request = self._records_request > (boot, number), (0, 0)
@@ -166,9 +172,9 @@ class InboundStream:
     def applied_batch(self, position: int, settled: int, store: str, batch: bytes, delta_keys: Iterable[bytes] = ()) -> None:
         """Record that the compiled core has applied a unit that consists of one batch, and of deltas for some keys."""
         for key in delta_keys:
-            self._entries.append((position, store, key, False))
+            self._entries.append((position, store, key, False, 0))
             self._entries_bytes += len(key) + _ENTRY_BYTES
-        self._entries.append((position, store, batch, True))
+        self._entries.append((position, store, batch, True, 0))
         self._entries_bytes += len(batch) + _ENTRY_BYTES
         self._advance(position, settled)
 
@@ -181,7 +187,7 @@ class InboundStream:
         self._settled = settled
         entries, limit = self._entries, self._streams.backlog_bytes
         while entries and (entries[0][0] <= settled or self._entries_bytes > limit):
-            dropped, _, data, _ = entries.popleft()
+            dropped, _, data, _, _ = entries.popleft()
             self._entries_bytes -= len(data) + _ENTRY_BYTES
             if dropped > self._since:
                 self._since = dropped

@@ -41,6 +41,7 @@ class NonMemberGate:
     Attributes:
         has_changes: whether this boot has received a non-member's change while it did not hold all slots.
         report_due: notified when that becomes true.
+        has_admitted: whether this boot has received any such change.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class NonMemberGate:
     ) -> None:
         self._applying: Listeners[[str, int]] = Listeners()
         self._watches: list[Callable[[], bool]] = []
-        self.has_changes = False
+        self.has_changes = self.has_admitted = False
         self.report_due: Listeners[[]] = Listeners()
         self._ring = ring
         self._state = state
@@ -104,6 +105,7 @@ class NonMemberGate:
         return delayed.response
 
     def _delays_nothing(self) -> bool:
+        self.has_admitted = True
         return not self._delayed and self._is_open()
 
     def _holds(self, message: ReplicateData) -> bool:

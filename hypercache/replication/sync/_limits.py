@@ -8,15 +8,17 @@ from hypercache.limits import KIB
 ANTI_ENTROPY_SLICE_COUNT: Final = 256
 ANTI_ENTROPY_REST_MIN_SECONDS: Final = 0.0005
 ANTI_ENTROPY_REST_MAX_SECONDS: Final = 0.01
+# So many records count as one if the compiled core encodes or applies them.
+COMPILED_RECORDS_PER_COST: Final = 4
 # One digest request: its digests and approximate records. Concurrent pulls from one peer, and served to one peer. Slots per pull,
-# chosen to bring about this many records. A message of records always fits into a small frame.
+# chosen to list or bring about this many records. A message of records always fits into a small frame.
 ANTI_ENTROPY_DIGESTS_COUNT: Final = 128
 ANTI_ENTROPY_DIGESTS_RECORDS_COUNT: Final = 2048
 ANTI_ENTROPY_PULLS_COUNT: Final = 8
 ANTI_ENTROPY_SERVED_MAX_COUNT: Final = 64
 ANTI_ENTROPY_SLOTS_FIRST_COUNT: Final = 8
 ANTI_ENTROPY_SLOTS_COUNT: Final = 64
-ANTI_ENTROPY_PULL_RECORDS_COUNT: Final = 512
+ANTI_ENTROPY_PULL_RECORDS_COUNT: Final = 4096
 ANTI_ENTROPY_MESSAGE_BYTES: Final = 48 * KIB
 ANTI_ENTROPY_WANTED_MAX_COUNT: Final = 65_536
 ANTI_ENTROPY_DIFFERING_MAX_COUNT: Final = 256

@@ -12,15 +12,28 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 
 from hypercache.changes.apply import RETRY_LATER
+from hypercache.core import COMPILED
 from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
-from hypercache.replication.sync._limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
-from hypercache.replication.sync.diff import compare, keys_of, summary, wanted_records
+from hypercache.replication.sync._limits import (
+    ANTI_ENTROPY_SERVED_MAX_COUNT,
+    ANTI_ENTROPY_SLICE_COUNT,
+    COMPILED_RECORDS_PER_COST,
+    REPAIR_RECORDS_COUNT,
+)
+from hypercache.replication.sync.diff import (
+    REMOVED_AT_PRIMARY,
+    REMOVED_BEFORE_HANDOVER,
+    compare_slots,
+    keys_of,
+    unlisted_records,
+    wanted_records,
+)
 from hypercache.replication.sync.job import READS_PER_WRITE, Replacer, SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import SLOTS, flags_of, numbers_in, slots_in
+from hypercache.slots import SLOTS, flags_of, numbers_in, slot_of, slots_in
 from hypercache.store.keyspace import store_name
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import DigestResponse, GenericError, SlotPullResponse
@@ -31,6 +44,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.apply import Applier
+    from hypercache.replication._copies.leftovers import Leftovers
     from hypercache.replication.stream.replicator import Resync, RingReplicator
     from hypercache.ring import View
     from hypercache.store import Keyspace, Store
@@ -66,6 +80,7 @@ class AntiEntropy:
             set (`hypercache.slots.slots_in`).
         holds_back: returns whether this node must catch up without a member that is linked.
         replacer: replaces the copies of this node; None if all are merged.
+        leftovers: finds the keys that a follower must drop; None if all are merged.
         records: number of records sent or received by syncs.
         jobs: the running jobs by member.
         completed: called with each job that has succeeded, before its own callback.
@@ -89,10 +104,11 @@ class AntiEntropy:
         self.clock = clock
         self._wall = wall
         self.pace = RateLimit(rate, clock.seconds())
-        self.slices = SliceScheduler(clock, self.pace)
+        self.slices = SliceScheduler(clock, self.pace, self._is_primary)
         self.awaited = awaited
         self.holds_back = holds_back
         self.replacer: Replacer | None = None
+        self.leftovers: Leftovers | None = None
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self.completed: Listeners[[SyncJob]] = Listeners()
@@ -202,10 +218,18 @@ class AntiEntropy:
 
     def _shared(self, node_id: int) -> list[tuple[int, list[str]]]:
         """Return the slots that both this node and a member hold or are about to hold, as (slot set, stores)."""
-        by_view: dict[View, list[str]] = {}
+        groups: dict[tuple[View, bool], list[str]] = {}
         for name in self.store_names():
-            by_view.setdefault(self.replicator.ring.view.of(name), []).append(name)
-        return [(slots, names) for view, names in by_view.items() if (slots := view.shared_with(node_id, view.table.length))]
+            groups.setdefault((self.replicator.ring.view.of(name), self._may_have_leftovers(name)), []).append(name)
+        found = []
+        for (view, needs_primary), names in groups.items():
+            slots = view.shared_with(node_id, view.table.length)
+            if needs_primary:
+                # Two followers cannot tell which of them has missed a change.
+                slots &= view.served_by((node_id, view.own_id))
+            if slots:
+                found.append((slots, names))
+        return found
 
     def has_missed(self, node_id: int) -> bool:
         """Return True if a member may have missed changes."""
@@ -293,8 +317,8 @@ class AntiEntropy:
         def apply() -> int:
             records = message.records
             self.arrived(sum([len(each.key) + len(each.value) for each in records]), len(records))
-            result.callback(applier.apply_records(message, int(self._wall() * 1000)) if admit() else RETRY_LATER)
-            return len(records)
+            result.callback(applier.apply_synced(message, int(self._wall() * 1000)) if admit() else RETRY_LATER)
+            return len(records) // COMPILED_RECORDS_PER_COST if COMPILED else len(records)
 
         self.slices.add(apply)
         return result
@@ -355,7 +379,7 @@ class AntiEntropy:
             if slot >= SLOTS:
                 differing.append(0)
                 continue
-            checked += store.count_in_slot(slot)
+            checked += store.digest_cost(slot)
             same = store.slot_digest(slot) == each.digest
             if same and settled:
                 settle(store, slot, settled)
@@ -368,10 +392,12 @@ class AntiEntropy:
             result.callback(DigestResponse(bytes(differing)))
         return checked // READS_PER_WRITE
 
-    def serve_pull(self, node_id: int, request: SlotPull, view: int | None) -> SlotPullResponse | Deferred[SlotPullResponse]:
+    def serve_pull(
+        self, node_id: int, request: SlotPull, view: int | None, listed_until: int = 0
+    ) -> SlotPullResponse | Deferred[SlotPullResponse]:
         """Send a member the records it lacks in some slots. The response lists the records that this node lacks.
 
-        ``view`` is the member's ring version.
+        ``view`` is the member's ring version. Up to the stamp ``listed_until``, it lists all keys of its primary slots.
         """
         if self._has_older_ring(view):
             return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())
@@ -386,6 +412,13 @@ class AntiEntropy:
         store = self._store(request.store)
         if store is None:
             return SlotPullResponse(Status.SUCCESS, 0, 0, bool(request.records), ())
+        if listed_until and self.leftovers is not None:
+            if view != self.replicator.ring.view.version or self.replicator.changes.script_suspended():
+                return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())
+            # Before the member's next changes, which may have older stamps if it has taken them from another copy.
+            slots = [each.slot for each in request.slots]
+            unlisted = unlisted_records(store, slots, request.records)
+            self.leftovers.drop(node_id, store, slots, {each: stamp for each, stamp in unlisted.items() if stamp <= listed_until})
         self._served[node_id] = served + 1
         result: Deferred[SlotPullResponse] = Deferred()
 
@@ -393,31 +426,47 @@ class AntiEntropy:
             self._served[node_id] -= 1
             result.callback(response)
 
-        self.slices.add(lambda: self._serve_pull(node_id, store, request, respond))
+        self.slices.add(lambda: self._serve_pull(node_id, store, request, view, respond))
         return result
 
-    def _serve_pull(self, node_id: int, store: Store, request: SlotPull, respond: Callable[[SlotPullResponse], None]) -> int:
+    def _serve_pull(
+        self, node_id: int, store: Store, request: SlotPull, view: int | None, respond: Callable[[SlotPullResponse], None]
+    ) -> int:
         """Send a member the records it lacks, then respond with those that this node lacks."""
         link = self.replicator.link_to(node_id)
-        if link is None:
+        if link is None or (self._may_have_leftovers(store.name) and view not in (None, self.replicator.ring.view.version)):
             respond(SlotPullResponse(Status.RETRY_LATER, 0, 0, False, ()))
             return 0
         slots = [each.slot for each in request.slots]
-        held = summary(store, slots)
-        difference = compare(held, request.records, store.floor)
-        everything, wanted = wanted_records(difference.wanted, link.longest[SlotPullResponse.TYPE])
-        to_send = keys_of(store, slots, difference.owed)
+        to_send, hashes, older = compare_slots(store, slots, request.records)
+        everything, wanted = wanted_records(hashes, link.longest[SlotPullResponse.TYPE])
+        code = 0
+        if wanted and self.leftovers is not None:
+            # A follower would also drop a later version of a key that exists here. It has such versions in its own slots.
+            owned = self.replicator.ring.view.of(store.name).owned
+            if not any(owned[slot_of(key)] for key in older) and self.leftovers.vouches(store, slots):
+                code |= REMOVED_AT_PRIMARY
+            if not older and self.leftovers.vouches(store, slots, is_handover=True):
+                code |= REMOVED_BEFORE_HANDOVER
 
         def sent(count: int, complete: bool) -> None:
             self.records += count
             status = Status.SUCCESS if complete else Status.RETRY_LATER
-            respond(SlotPullResponse(status, 0, count, everything, wanted))
+            respond(SlotPullResponse(status, code, count, everything, wanted))
 
         if to_send:
             RecordTransfer(self, node_id, store.name, to_send, sent)
         else:
             sent(0, True)
-        return (len(held) + len(request.records)) // READS_PER_WRITE
+        return (len(to_send) + len(request.records)) // READS_PER_WRITE
+
+    def _is_primary(self) -> bool:
+        view = self.replicator.ring.view
+        return any(1 in each.owned for each in (view, *view.stores.values()))
+
+    def _may_have_leftovers(self, name: str) -> bool:
+        store = self._store(name)
+        return store is not None and self.leftovers is not None and self.leftovers.may_exist(store)
 
     def _has_older_ring(self, view: int | None) -> bool:
         """Return True if a member has a newer ring than this node, which may then not be replicating to it yet."""

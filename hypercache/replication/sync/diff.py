@@ -6,22 +6,31 @@ Tombstones take part like records, so an older copy of a deleted key is removed 
 from __future__ import annotations
 
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import xxhash
 
 from hypercache.changes.stamps import halves, joined
+from hypercache.core import COMPILED
 from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.sync.pulls import later
 from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, WantedRecord
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Sequence
 
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.store import Store
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 KNOWN_RECORD_BYTES: Final = 24
 """Encoded size of one entry in a SlotPull."""
+
+REMOVED_AT_PRIMARY: Final = 1
+REMOVED_BEFORE_HANDOVER: Final = 2
+"""Bits in the code of a SlotPullResponse: the responder has removed the keys that it lists, and a follower must drop them."""
 
 _REQUEST_BYTES: Final = 512
 _WANTED_RECORD_BYTES: Final = 8
@@ -64,6 +73,10 @@ def known_records(store: SlottedStore | None, slots: Iterable[int]) -> tuple[Kno
     """Return the summary of some slots as SlotPull entries; empty if the store does not exist."""
     if store is None:
         return ()
+    if (compiled := _compiled_store(store)) is not None:
+        slots = list(slots)
+        buried = [KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp, _ in compiled.tombstones_in(slots)]
+        return (*_compiled.list_records(compiled.table, slots, KnownRecord), *buried)
     return tuple([KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp in summary(store, slots)])
 
 
@@ -84,6 +97,35 @@ def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor:
     local = dict(held)
     remote = {each.key_hash: joined(each.hlc, each.origin) for each in told}
     return Difference(set(later(local, remote, floor)), later(remote, local, floor))
+
+
+def compare_slots(store: Store, slots: Sequence[int], told: Sequence[KnownRecord]) -> tuple[list[bytes], list[int], list[bytes]]:
+    """Like `compare`, for some slots. Return the owed keys, the wanted hashes, and the wanted keys that have a version here."""
+    if not told:
+        return keys_of(store, slots, None), [], []
+    compiled = _compiled_store(store)
+    if compiled is None:
+        held = summary(store, slots)
+        owed, wanted = compare(held, told, store.floor)
+        return keys_of(store, slots, owed), wanted, keys_of(store, slots, set(wanted))
+    own, theirs = _compiled.unmatched_records(compiled.table, slots, told)
+    own += store.tombstones_in(slots)
+    local, remote = {key_hash: stamp for key_hash, stamp, _ in own}, dict(theirs)
+    owed, wanted = set(later(local, remote, store.floor)), later(remote, local, store.floor)
+    older = local.keys() & wanted
+    return [key for key_hash, _, key in own if key_hash in owed], wanted, [key for key_hash, _, key in own if key_hash in older]
+
+
+def unlisted_records(store: Store, slots: Sequence[int], told: Sequence[KnownRecord]) -> dict[int, int]:
+    """Return the stamps, by key hash, of the records in some slots whose keys a peer has not listed."""
+    owed = {xxhash.xxh64_intdigest(key): key for key in compare_slots(store, slots, told)[0]}
+    for each in told if owed else ():
+        owed.pop(each.key_hash, None)
+    return {key_hash: stamp for key_hash, key in owed.items() if (stamp := store.table.stamp_of(key))}
+
+
+def _compiled_store(store: object) -> Any:
+    return store if COMPILED and type(getattr(store, "table", None)) is _compiled.Table else None
 
 
 def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tuple[WantedRecord, ...]]:

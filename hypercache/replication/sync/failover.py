@@ -379,7 +379,7 @@ class Failover:
             return False
         feed = replicator.peers[peer].feed
         if peer not in failed.supplied:
-            missing = self._held_by(peer, failed.backlog.keys_after(position))
+            missing = self._held_by(peer, self._keys_after(failed.backlog, position))
             keys = self._outside_branches(missing)
             # WAIT does not count a branch, so only the units before it may be confirmed.
             if keys != missing and position < self._branched_at.get(failed.node_id, failed.position):
@@ -389,6 +389,20 @@ class Failover:
         feed.prompt()
         replicator.poke()
         return True
+
+    def _keys_after(self, backlog: Backlog, position: int) -> Mapping[str, Collection[bytes]]:
+        """Return the keys of the units after a position, by store. One that is gone needs a tombstone to be sent as a deletion."""
+        versions = backlog.versions_after(position)
+        for store in self._keyspace.stores.values():
+            view, count = self._replicator.ring.view.of(store.name), self._replicator.replicas_of(store)
+            for key, stamp in versions.get(store.name, {}).items() if store.backing is None else ():
+                if (
+                    store.floor < stamp <= store.latest_lost_tombstone
+                    and not store.last_stamp(key)
+                    and view.holds(slot_of(key), count)
+                ):
+                    store.add_tombstone(key, stamp)
+        return versions
 
     def _outside_branches(self, keys: dict[str, list[bytes]]) -> dict[str, list[bytes]]:
         if not self._has_branch():
@@ -447,7 +461,7 @@ class Failover:
             else:
                 replicator.peers[peer].feed.on_overflow()
         if backlog is not None and covered:
-            flags, found = slots.to_bytes(SLOTS), backlog.keys_after(min(covered))
+            flags, found = slots.to_bytes(SLOTS), self._keys_after(backlog, min(covered))
             keys = {name: [key for key in found[name] if flags[slot_of(key)]] for name in found if name in stores}
             # All replicas get the keys, so that the backlog of the next primary has them too.
             for peer in replicas:

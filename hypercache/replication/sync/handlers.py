@@ -79,7 +79,7 @@ def sync_handlers(
         if stale_writes.is_unannounced(context.link):
             return _FAILOVER_FIRST
         stale_writes.on_pull(context.link, _view(context))
-        respond = partial(anti_entropy.serve_pull, context.node_id, message, _view(context))
+        respond = partial(anti_entropy.serve_pull, context.node_id, message, _view(context), context.stamp)
         return after_relay(context.node_id, respond, _RELAY_FIRST)
 
     def admit(link: PeerLink, message: SlotRecords, extension: Extension | None) -> bool:

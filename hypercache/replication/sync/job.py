@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.backoff import Backoff
+from hypercache.changes.stamps import joined
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
 from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.replication.sync._limits import (
@@ -21,7 +22,7 @@ from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_SLOTS_FIRST_COUNT,
     HANDOVER_RETRY_SECONDS,
 )
-from hypercache.replication.sync.diff import known_records, slot_pull
+from hypercache.replication.sync.diff import REMOVED_AT_PRIMARY, REMOVED_BEFORE_HANDOVER, known_records, slot_pull
 from hypercache.replication.sync.pulls import Pulls, batch
 from hypercache.replication.sync.transfer import RecordTransfer, send_in_unit
 from hypercache.slots import flags_of, slots_in
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
+    from hypercache.wire.messages import SlotPull
 
 _DIGEST_REQUESTS_MAX: Final = 4
 READS_PER_WRITE: Final = 4
@@ -254,7 +256,7 @@ class SyncJob:
             self._anti_entropy.completed(self)
         self._done(self, in_sync)
 
-    def _request(self, message: Message, sink: Callable[[int, Any], None]) -> None:
+    def _request(self, message: Message, sink: Callable[[int, Any], None], stamp: int = 0) -> None:
         """Send a request that carries this node's ring version.
 
         Raises:
@@ -265,23 +267,24 @@ class SyncJob:
         if link is None:
             raise LinkLostError(f"node {self.node_id} is away")
         view = self._anti_entropy.replicator.ring.view.version
-        link.ask(message, sink, timeout=link.factory.settings.bulk_timeout, extension=Extension(more=More(view=view)))
+        link.ask(message, sink, timeout=link.factory.settings.bulk_timeout, extension=Extension(stamp=stamp, more=More(view=view)))
 
     # Digests
 
     def _request_digests(self) -> int:
-        """Send the digests of the next slots. Returns the number of records in them."""
+        """Send the digests of the next slots. Returns the cost in records."""
         name, due = self._chunks.popleft()
         store = self._anti_entropy.keyspace.stores.get(name)
-        count_in = store.count_in_slot if store is not None else None
+        count_in = store.digest_cost if store is not None else None
         slots = tuple(batch(due, ANTI_ENTROPY_DIGESTS_COUNT, ANTI_ENTROPY_DIGESTS_RECORDS_COUNT, count_in))
         if len(slots) < len(due):
             self._chunks.appendleft((name, due[len(slots) :]))
+        hashed = sum(map(count_in, slots)) if count_in is not None else 0
         digest_of = self._anti_entropy.digest_of
         digests = tuple([SlotDigest(slot, digest_of(name, slot)) for slot in slots])
         self._digests_in_flight += 1
         self._request(DigestRequest(True, name, digests), partial(self._on_digests, name, slots))
-        return sum(map(count_in, slots)) if count_in is not None else 0
+        return hashed + len(slots)
 
     def _on_digests(self, name: str, slots: tuple[int, ...], number: int, response: Message | RequestError) -> None:
         self._digests_in_flight -= 1
@@ -323,26 +326,32 @@ class SyncJob:
 
     def _request_slots(self) -> int:
         """Send the summary of the next slots to pull their missing records. Returns the size of the summary."""
-        name, due = self._pulls.begin(self._slots_per_pull)
-        slots = tuple(due)
         anti_entropy = self._anti_entropy
+        store, leftovers = anti_entropy.keyspace.stores.get(self._pulls.next_kind), anti_entropy.leftovers
+        count_in = None if store is None else store.count_in_slot
+        name, due = self._pulls.begin(self._slots_per_pull, ANTI_ENTROPY_PULL_RECORDS_COUNT, count_in)
+        slots = tuple(due)
         link = anti_entropy.replicator.link_to(self.node_id)
         if replaced := self._replaced(name, slots):
             anti_entropy.keyspace.stores[name].forget_slot_floors(replaced)
-        records = known_records(anti_entropy.keyspace.stores.get(name), slots)
+        records = known_records(store, slots)
         pull = slot_pull(name, slots, records, link)
-        self._request(pull, partial(self._on_pull_response, name, slots, len(pull.records) == len(records)))
+        fits, listed_until = len(pull.records) == len(records), 0
+        if fits and store is not None and leftovers is not None and leftovers.vouches(store, slots):
+            listed_until = store.stamp
+        self._request(pull, partial(self._on_pull_response, pull, anti_entropy.replicator.ring.view.version, fits), listed_until)
         return len(records)
 
     def _on_pull_response(
-        self, name: str, slots: tuple[int, ...], summary_fits: bool, number: int, response: Message | RequestError
+        self, pull: SlotPull, version: int, summary_fits: bool, number: int, response: Message | RequestError
     ) -> None:
+        name, slots = pull.store, tuple([each.slot for each in pull.slots])
         if self.over:
             return
         if isinstance(response, LinkLostError):
             self._finish(in_sync=False)
             return
-        if not isinstance(response, SlotPullResponse):
+        if not isinstance(response, SlotPullResponse) or not self._drop_leftovers(pull, version, response):
             self._slots_done(name, slots, in_sync=False)
             return
         is_pulled = response.status == Status.SUCCESS
@@ -354,6 +363,19 @@ class SyncJob:
             self._anti_entropy.slices.add(partial(self._resolve, name, slots, wanted, is_pulled), urgent=self._urgent)
         else:
             self._slots_done(name, slots, in_sync=is_pulled)
+
+    def _drop_leftovers(self, pull: SlotPull, version: int, response: SlotPullResponse) -> bool:
+        """Drop the keys that the member has removed. Return False if the pull, made in a ring version, must be repeated."""
+        leftovers, replicator = self._anti_entropy.leftovers, self._anti_entropy.replicator
+        is_removed = response.error_code & (REMOVED_BEFORE_HANDOVER if self._urgent else REMOVED_AT_PRIMARY)
+        if leftovers is None or not (response.wanted and is_removed):
+            return True
+        if version != replicator.ring.view.version or replicator.changes.script_suspended():
+            return False
+        wanted, slots = {each.key_hash for each in response.wanted}, [each.slot for each in pull.slots]
+        versions = {each.key_hash: joined(each.hlc, each.origin) for each in pull.records if each.key_hash in wanted}
+        leftovers.drop(self.node_id, self._anti_entropy.keyspace.stores[pull.store], slots, versions, is_handover=self._urgent)
+        return True
 
     def _resolve(self, name: str, slots: tuple[int, ...], wanted: set[int] | None, is_pulled: bool) -> int:
         """Deal with the records that the member lacks. After a failed pull, they are dropped if it needs their memory."""

@@ -73,6 +73,11 @@ class Pulls(Generic[Kind]):
         """Whether slots are queued and the window is open."""
         return bool(self._waiting) and self.in_flight < self._window
 
+    @property
+    def next_kind(self) -> Kind:
+        """The kind of the next request. Requires `is_due`."""
+        return next(iter(self._waiting))
+
     def begin(self, slots_max: int, records_max: int = 0, count_in: Callable[[int], int] | None = None) -> tuple[Kind, list[int]]:
         """Pop the next request, limited as by `batch`. Requires `is_due`. The request is in flight until `end`."""
         kind, waiting = next(iter(self._waiting.items()))

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
+from hypercache.changes.message_builder import deletion_of
+from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import EVICTED, RECORD, RECORD_BYTES, TOMBSTONE, entry
+from hypercache.core import COMPILED
+from hypercache.limits import DELTA_VALUE_MIN_BYTES
+from hypercache.wire import Message
+from hypercache.wire.kinds import rest
+from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
     from collections import deque
@@ -12,6 +20,9 @@ if TYPE_CHECKING:
 
     from hypercache.changes.message_builder import RecordLike
     from hypercache.wire.messages import QuorumRecord
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 
 class PackedStore(Protocol):
@@ -82,3 +93,27 @@ def pack(
         records.append(entry(kind, key, stamp, deadline, value))
         keys.popleft()
     return records, large, size
+
+
+class PackedRecords(Message, frozen=True, gc=False):
+    """A SlotRecords that is encoded already. It is the same on the wire."""
+
+    TYPE, ANSWER, IDEMPOTENT = SlotRecords.TYPE, SlotRecords.ANSWER, SlotRecords.IDEMPOTENT
+    PARTS = (rest("payload"),)
+    payload: bytes
+
+
+def pack_in_core(store: Any, keys: deque[bytes], max_count: int, longest: int) -> tuple[PackedRecords, list[bytes], list[bytes]]:
+    """Pop keys like `pack`. Return the message, its keys, and those that the compiled core leaves to `pack`."""
+    some = list(islice(keys, max_count))
+    result: tuple[bytes, list[bytes], list[bytes], int] = b"", [], some, len(some)
+    # The core stops after the record that exceeds its limit.
+    most = longest - DELTA_VALUE_MIN_BYTES - RECORD_BYTES
+    if COMPILED and type(store.table) is _compiled.Table and store.conflict_resolver is None and most > DELTA_VALUE_MIN_BYTES:
+        encoded = _compiled.encode_keys_batch(store, some, 0, most, DELTA_VALUE_MIN_BYTES, COPIED, deletion_of)
+        if len(encoded[0]) <= longest:
+            result = encoded
+    payload, packed, others, count = result
+    for _ in range(count):
+        keys.popleft()
+    return PackedRecords(payload), packed, others

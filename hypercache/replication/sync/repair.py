@@ -216,7 +216,7 @@ class Repair:
                 joint_slots += len(slots)
                 self._compare_jointly(members, store, slots)
             else:
-                records += sum(map(store.count_in_slot, slots))
+                records += sum(map(store.digest_cost, slots))
                 single_slots += len(slots)
                 self._compare(members, name, slots)
         self._recheck_mismatches()
@@ -261,13 +261,16 @@ class Repair:
         self._total = self._queued
 
     def _split(self, store: Store, slots: Sequence[int]) -> Iterator[Sequence[int]]:
-        """Split slots into chunks with a limited number of slots and records."""
-        mean = store.count // SLOTS + 1
+        """Split slots into chunks with a limited number of slots, and of records to hash."""
+        mean = (store.count // SLOTS if store.settles else sum(map(store.digest_cost, slots)) // len(slots)) + 1
         size = max(1, min(ANTI_ENTROPY_DIGESTS_COUNT, ANTI_ENTROPY_DIGESTS_RECORDS_COUNT // mean))
         return (slots[i : i + size] for i in range(0, len(slots), size))
 
     def _compare_jointly(self, members: Sequence[int], store: Store, slots: Sequence[int]) -> None:
         """Compare these slots with members by one joint digest, and individually if it differs."""
+        if store.dirty and not self._replicator.changes.script_suspended():
+            # The members must have the changes that the digest includes.
+            self._replicator.request_acks()
         digest = store.joint_digest(slots, REPAIR_RECORDS_COUNT)
         if digest is None:
             self._compare_singly(members, store, slots)

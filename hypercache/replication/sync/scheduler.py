@@ -1,7 +1,8 @@
 """Runs anti-entropy work in slices, so that clients are served in between.
 
 A slice ends after a fixed number of records, across all jobs. The next slice waits as long as the previous one took, plus the time
-by which other work delayed it. Anti-entropy therefore uses half of an idle event loop and little of a busy one.
+by which other work delayed it. Anti-entropy therefore uses half of an idle event loop and little of a busy one. A node
+that serves no slots makes only the shortest pause.
 """
 
 from __future__ import annotations
@@ -31,9 +32,11 @@ class SliceScheduler:
 
     Args:
         pace: the bandwidth limit. Urgent work ignores it.
+        is_primary: returns whether this node serves any slot.
     """
 
-    def __init__(self, clock: IReactorTime, pace: RateLimit) -> None:
+    def __init__(self, clock: IReactorTime, pace: RateLimit, is_primary: Callable[[], bool] = lambda: True) -> None:
+        self._is_primary = is_primary
         self._clock = clock
         self._pace = pace
         self._urgent: deque[Work] = deque()
@@ -90,5 +93,6 @@ class SliceScheduler:
         finally:
             self._running = False
             now = self._clock.seconds()
-            self._paused_until = now + min(max(now - began + late, ANTI_ENTROPY_REST_MIN_SECONDS), ANTI_ENTROPY_REST_MAX_SECONDS)
+            pause = now - began + late if self._is_primary() else 0.0
+            self._paused_until = now + min(max(pause, ANTI_ENTROPY_REST_MIN_SECONDS), ANTI_ENTROPY_REST_MAX_SECONDS)
             self._schedule()

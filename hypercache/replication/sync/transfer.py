@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
-from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
-from hypercache.replication.sync.record_packer import pack
+from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT, COMPILED_RECORDS_PER_COST
+from hypercache.replication.sync.record_packer import pack, pack_in_core
 from hypercache.slots import BRACE
 from hypercache.wire import Status
 from hypercache.wire.messages import ReplicateResponse, SlotRecords
@@ -76,6 +76,7 @@ class RecordTransfer:
         self._store = store
         self._keys: deque[bytes] = deque()
         self._untagged: deque[bytes] = deque()
+        self._slow: deque[bytes] = deque()  # the keys that the compiled core has left. They are sent next
         for key in keys:
             (self._keys if BRACE in key else self._untagged).append(key)
         self._done = done
@@ -92,9 +93,9 @@ class RecordTransfer:
         """Schedule the next message unless one is in flight. Finishes after the last response."""
         if self._over or self._sent or self._in_feed or self._queued:
             return
-        if not self._keys:
+        if not (self._keys or self._slow):
             self._keys, self._untagged = self._untagged, self._keys
-        if self._keys:
+        if self._keys or self._slow:
             self._queued = True
             self._anti_entropy.slices.add(self._send, urgent=self._urgent)
         else:
@@ -108,27 +109,33 @@ class RecordTransfer:
         store = self._anti_entropy.keyspace.stores.get(self._store)
         if self._over:
             return 0
-        upcoming = islice(self._keys, ANTI_ENTROPY_SLICE_COUNT)
+        upcoming = islice(chain(self._slow, self._keys), ANTI_ENTROPY_SLICE_COUNT)
         if link is None or store is None or replicator.withholds(self._node_id) or replicator.is_half_written(store, upcoming):
             self._finish(complete=False)
             return 0
         max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
-        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes, partial(store.record, packed=True))
+        if not self._slow:
+            message, keys, others = pack_in_core(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes)
+            self._slow += others
+            if keys:
+                self._send_batch(link, message, keys, len(message.payload))
+                return len(keys) // COMPILED_RECORDS_PER_COST
+        records, large, size = pack(store, self._slow, ANTI_ENTROPY_SLICE_COUNT, max_bytes, partial(store.record, packed=True))
         if large:
             self._backfill(large)
         if records and not self._over:
-            self._send_batch(link, SlotRecords(self._store, tuple(records)), size)
+            self._send_batch(link, SlotRecords(self._store, tuple(records)), [record.key for record in records], size)
         self._advance()
         return len(records)
 
-    def _send_batch(self, link: PeerLink, message: SlotRecords, size: int) -> None:
+    def _send_batch(self, link: PeerLink, message: Message, keys: list[bytes], size: int) -> None:
         try:
             link.ask(message, self._on_response, timeout=link.factory.settings.bulk_timeout)
         except HyperCacheError:
             # The link is closing or overloaded.
             self._finish(complete=False)
             return
-        self._sent = [record.key for record in message.records]
+        self._sent = keys
         self._anti_entropy.pace.spend(size)
 
     def _on_response(self, number: int, response: Message | RequestError) -> None:
@@ -139,7 +146,9 @@ class RecordTransfer:
         else:
             if is_full(response):
                 # The member has no memory for the remaining keys either.
-                self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, [*sent, *self._keys, *self._untagged])
+                self._anti_entropy.replicator.evict_for_keys(
+                    self._node_id, self._store, chain(sent, self._slow, self._keys, self._untagged)
+                )
             self._finish(complete=False)
 
     def _backfill(self, keys: list[bytes]) -> None:
@@ -160,6 +169,7 @@ class RecordTransfer:
     def _finish(self, *, complete: bool) -> None:
         if not self._over:
             self._over = True
+            self._slow.clear()
             self._keys.clear()
             self._untagged.clear()
             # These records may be ahead of the live changes. The next unit brings all keys to the same point in time.

@@ -227,7 +227,7 @@ class Scripting:
     def _start_run(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> ScriptRun:
         flags, store, keyspace = script.flags, session.store, session.keyspace
         owned = self._owned(session)
-        is_full = bool(store.maxmemory or keyspace.maxmemory) and not keyspace.make_room(store)
+        is_full = not keyspace.make_room(store)
         if not flags & ScriptFlag.PLAIN:
             if flags & ScriptFlag.NO_CLUSTER and owned is not None:
                 raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")

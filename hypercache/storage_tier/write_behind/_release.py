@@ -40,7 +40,7 @@ class Release:
         self._index = index
         self._keyspace = keyspace
         self._copied = copied
-        self._returns = 0  # how often this node has got in sync again
+        self._returns = 0  # how often this node has got in sync again, or has discarded a flush
         self._is_advancing = False
 
     def add(self, changes: Iterable[QueuedChange]) -> None:
@@ -74,13 +74,18 @@ class Release:
         stale = []
         for name, (_, stamp) in self.held.items():
             store, key = self._discardable_in(name), name[1]
-            if store is None or key in (store.dirty or ()):
+            if store is None or name[2] or key in (store.dirty or ()):
                 continue
             record = store.record(key)
             current = store.tombstone(key) if record is None else record.stamp
             if current > stamp and not is_same_write(stamp, current):
                 stale.append(name)
         return stale
+
+    def find_all(self, store: str) -> list[Name]:
+        """Return the held changes of a store. Call it when they are discarded together with a flush."""
+        self._returns += 1
+        return [name for name in self.held if name[0] == store and name not in self._copied]
 
     def _on_advanced(self, _: bool) -> None:
         self._is_advancing = False
@@ -127,6 +132,8 @@ class Release:
         return True
 
     def _discardable_in(self, name: Name) -> Store | None:
-        """Return the store of a change, or None if a failover would not discard it. A flush is never undone."""
+        """Return the store of a change, or None if a failover would not discard it."""
         store = self._keyspace.by_name(name[0])
-        return None if store is None or store.level == QUORUM or name[2] or name in self._copied else store
+        if store is None or store.level == QUORUM or name in self._copied:
+            return None
+        return None if name[2] and not self._gate.may_discard_flush(store) else store

@@ -65,6 +65,10 @@ class ReplicaGate:
         view = self._ring.committed.of(store.name)
         return view.primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
 
+    def may_discard_flush(self, store: Store) -> bool:
+        """Return whether a failover can discard a flush of a store."""
+        return self._ring.committed.of(store.name).unsharded and self._copies.drops_floor_of(store)
+
     def maintain(self) -> None:
         """Keep the waits going, and notice when a node without slots has caught up. Call this periodically."""
         # A wait may have begun while no sync was possible, and the end of a sync may wake nobody.

@@ -327,6 +327,17 @@ class WriteBehind(Sink):
         if floor and self._is_backed(store):
             self._buffer(QueuedChange(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
 
+    def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
+        """Remove a discarded flush, and the other held changes of its store. The primary queues those that count."""
+        if keys is not None or self._release is None:
+            return
+        for buffer in (self._buffered, self._deltas):
+            for name in [name for name in buffer if name[0] == store.name and name not in self._in_transit]:
+                del buffer[name]
+                self._large_values.forget(name)
+        for name in self._release.find_all(store.name):
+            self._discard(name)
+
     def add(self, record: StoredRecord) -> None:
         """Queue a record that the tier lacks, unless a change of that key is already pending."""
         if not self.is_pending(record.store, record.key):
@@ -528,10 +539,14 @@ class WriteBehind(Sink):
         for name in self._release.find_stale():
             # A buffered change is the later version, and may build on the entry.
             if name not in self._buffered and name not in self._deltas:
-                del self._release.held[name]
-                self._index.discard(name)
-                self._large_values.forget(name)
+                self._discard(name)
         self._changes.schedule_dispatch()
+
+    def _discard(self, name: Name) -> None:
+        assert self._release is not None
+        del self._release.held[name]
+        self._index.discard(name)
+        self._large_values.forget(name)
 
     def _on_acknowledged(self) -> None:
         """Release the changes that all storage nodes have. The next commit deletes them from disk."""

@@ -149,6 +149,40 @@ class OfferResponse(Message, frozen=True, gc=False):
     wanted: bytes
 
 
+class MemoryReport(Message, frozen=True, gc=False):
+    """Tells a member of release 0.7.0 or later that the sender is near a memory limit; answered by MemoryReportResponse."""
+
+    TYPE, ANSWER = 0x59, 0x5A
+    PARTS = (
+        length("store", 1),
+        u64("limit"),
+        u64("held"),
+        u64("room"),
+        u64("wanted"),
+        u64("keys"),
+        u64("idle_ms"),
+        u64("position"),
+        text("store"),
+    )
+    limit: int  # in bytes; 0 if the sender is no longer near it
+    held: int  # the bytes that it uses; 0 while it gains slots
+    room: int  # the bytes that the primaries may add if ``keys`` is 0
+    wanted: int  # the bytes that the primaries must evict together
+    keys: int  # the number of its keys in stores that can evict
+    idle_ms: int  # the longest idle time that a primary has reported for the keys that it evicts
+    position: int  # the last unit that it has received from the recipient
+    store: str  # the store whose own limit it is; empty for the node's limit
+
+
+class MemoryReportResponse(Message, frozen=True, gc=False):
+    """Response to MemoryReport: the number of keys evicted for it, and the typical idle time of such keys."""
+
+    TYPE = 0x5A
+    PARTS = (u32("evicted"), u64("idle_ms"))
+    evicted: int
+    idle_ms: int
+
+
 class BranchEnded(Message, frozen=True, gc=False):
     """Tells a member of release 0.6.0 or later that writes which the sender accepted while it was cut off may be discarded."""
 

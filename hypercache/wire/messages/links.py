@@ -24,6 +24,7 @@ class KeepAlive(Message, frozen=True, gc=False):
 _LARGE_UNITS_LEVEL: Final = 4
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _COPY_HISTORIES_LEVEL: Final = 6
+_MEMORY_REPORTS_LEVEL: Final = 7
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -69,6 +70,11 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_copy_histories(self) -> bool:
         """Whether the node's release knows CopyReport and BranchEnded."""
         return self.clock >> 8 & 0xFF >= _COPY_HISTORIES_LEVEL
+
+    @property
+    def has_memory_reports(self) -> bool:
+        """Whether the node's release knows MemoryReport."""
+        return self.clock >> 8 & 0xFF >= _MEMORY_REPORTS_LEVEL
 
     @property
     def accepts_custom_fragments(self) -> bool:

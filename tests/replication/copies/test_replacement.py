@@ -355,7 +355,7 @@ def test_a_copy_is_incomplete_if_it_refuses_the_record_for_which_it_has_dropped_
     cluster.ask(1, "SET", "{t}", "kept")
     fail_over(cluster, 3)
     cluster.ask(3, "SET", "{t}", "stale")
-    with patch.object(Applier, "apply_records", lambda *_: RETRY_LATER):
+    with patch.object(Applier, "apply_synced", lambda *_: RETRY_LATER):
         cluster.heal()
         cluster.wait(lambda: None in values(cluster, ["{t}"]))
         cluster.run(0.1)

@@ -141,20 +141,19 @@ def test_a_small_change_to_a_large_value_stays_a_delta(net: Network) -> None:
     assert transport.written - before < len(LARGE) // 4
 
 
-def test_a_full_replica_applies_nothing_until_all_of_it_fits(net: Network) -> None:
+def test_a_replica_beyond_its_reserve_applies_nothing_until_a_unit_frees_memory(net: Network) -> None:
     pair = Pair(net)
-    pair.store().put(b"first", b"v")
+    pair.reader.keyspace.maxmemory = pair.reader.keyspace.used_bytes() + 150_000
+    pair.store().put(b"first", bytes(2 * pair.reader.keyspace.maxmemory))
     pair.commit()
     pair.quiet()
-    pair.reader.keyspace.maxmemory = pair.reader.keyspace.used_bytes() + 150_000
-    for number in range(50):
+    for number in range(20):
         pair.store().put(b"{k}%d" % number, bytes(4000))
     pair.commit()
     net.run(4)
     assert set(pair.reader.contents()) == {b"first"}
     assert not pair.is_torn
-    for number in range(40):
-        pair.store().delete(b"{k}%d" % number)
+    pair.store().delete(b"first")
     pair.commit()
     pair.assert_atomic()
 

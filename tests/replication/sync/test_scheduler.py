@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.task import Clock
 
+from hypercache.changes.apply import Applier
 from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_REST_MAX_SECONDS,
     ANTI_ENTROPY_REST_MIN_SECONDS,
     ANTI_ENTROPY_SLICE_COUNT,
+    COMPILED_RECORDS_PER_COST,
 )
 from hypercache.replication.sync.job import SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
-from hypercache.store import Store
+from hypercache.replication.sync.transfer import RecordTransfer
 from tests.cluster.nodes import GivenRing
 from tests.harness.simulated import SimulatedCluster
 
@@ -119,24 +121,23 @@ def test_records_per_iteration_are_limited_while_slots_move(net: Network, monkey
     net.until(old.is_in_sync)
     handled, turns = 0, [0]
 
-    def counted(name: str) -> None:
-        real = getattr(Store, name)
+    def counted(owner: type, name: str, count: Callable[..., int]) -> None:
+        real = getattr(owner, name)
 
-        def method(*args: Any, **options: Any) -> Any:
+        def method(*args: Any) -> Any:
             nonlocal handled
-            handled += 1
-            return real(*args, **options)
+            handled += count(*args)
+            return real(*args)
 
-        monkeypatch.setattr(Store, name, method)
+        monkeypatch.setattr(owner, name, method)
 
     def turn(function: Callable[..., Any], args: Any, options: Any) -> None:
         before = handled
         function(*args, **options)
         turns.append(handled - before)
 
-    # The sender calls `record` and the receiver calls `apply_put`.
-    counted("record")
-    counted("apply_put")
+    counted(RecordTransfer, "_send_batch", lambda transfer, link, message, keys, size: len(keys))
+    counted(Applier, "apply_synced", lambda applier, message, now_ms: len(message.records))
     call_later = net.clock.callLater
     monkeypatch.setattr(
         net.clock, "callLater", lambda delay, function, *args, **options: call_later(delay, turn, function, args, options)
@@ -144,7 +145,7 @@ def test_records_per_iteration_are_limited_while_slots_move(net: Network, monkey
     ring.become([old], live=[old, new], pending=[new])
     net.until(lambda: new.store().count == KEYS, 60)
     assert sum(turns) >= 2 * KEYS
-    assert max(turns) <= ANTI_ENTROPY_SLICE_COUNT * 2
+    assert max(turns) <= ANTI_ENTROPY_SLICE_COUNT * (1 + COMPILED_RECORDS_PER_COST)
 
 
 @pytest.mark.medium

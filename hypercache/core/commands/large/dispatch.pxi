@@ -180,11 +180,14 @@ cdef bint restamp(Table table, uint32_t slot, Record* record, object value, int6
 
 cdef inline void mark_changed(Table table, uint32_t slot, Record* record, uint64_t clock) noexcept:
     """Give a record that has changed in place a new clock, and count the write."""
+    cdef Node* node = child_at(child_at(&table.root, slot >> 7), slot & 127)
+    cdef RunningDigest* digest = digest_without(table, running_digest(table, slot, node), record)
     record.clock = clock
     table.count_use(record)
     note_change(table, record)
     table.changes += 1
-    child_at(child_at(&table.root, slot >> 7), slot & 127).version = table.changes
+    node.version = table.changes
+    digest_with(table, digest, record)
 
 
 cdef inline bint is_small_again(int64_t count, int64_t weight) noexcept nogil:

@@ -97,13 +97,15 @@ cdef int remove_key(Engine engine, Argument* key, uint32_t slot, uint64_t hashed
     """Delete an existing key with a new stamp, and journal the deletion (`hypercache.store.store.Store.delete`)."""
     cdef Table table = engine.table
     cdef bytes name
+    cdef Record* record = table.find_in(slot, hashed, key.ptr, key.size) if table.forgets_volatile else NULL
+    cdef bint had_deadline = record != NULL and record.key_size & EXPIRES != 0
     table.remove(key.ptr, key.size, slot, hashed)
     if table.dirty is not None:
         name = PyBytes_FromStringAndSize(key.ptr, key.size)
         table.clock += 1
         table.dirty[name] = 0
         if not table.alone:
-            add_tombstone(table, slot, name, stamp_from(table.clock, table.own))
+            note_removal(table, slot, key.ptr, key.size, Stamp(table.clock, table.own), had_deadline)
     return 0
 
 

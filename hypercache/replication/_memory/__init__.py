@@ -1,0 +1,1 @@
+"""Keeps full replicas within their memory limits (docs/internals/replication.md, "Eviction")."""

@@ -1,0 +1,79 @@
+"""Decides which stores are full caches, whose evictable keys leave no tombstones (`hypercache.store.tombstones`)."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from hypercache.changes.stamps import origin_of
+from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
+
+if TYPE_CHECKING:
+    from hypercache.replication._copies.copies import Copies
+    from hypercache.replication._copies.own_writes import OwnWrites
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.store import Keyspace, Store
+
+_FREE_SHARE: Final = 16
+"""Memory counts as full if less than 1/N of a limit is free."""
+
+
+class FullCaches:
+    """A store needs no tombstones if its old copies are replaced. Only a node that may have to offer its deletions keeps them."""
+
+    def __init__(self, anti_entropy: AntiEntropy, copies: Copies, own_writes: OwnWrites) -> None:
+        self._keyspace = anti_entropy.keyspace
+        self._clock = anti_entropy.clock
+        self._ring = anti_entropy.replicator.ring
+        self._copies = copies
+        self._own_writes = own_writes
+        self._full_until: dict[str, float] = {}  # by `MemoryReport.store`
+        self._was_attached = True
+        self._merged_in: dict[str, int] = {}  # by store, the ring version of the last `_prepare_merge`
+        copies.changed.subscribe(self.update)
+        copies.elected.subscribe(self._on_elected)
+
+    def on_evicting(self, name: str) -> None:
+        """Note that a replica has reached the limit of a store, or for an empty name that of its node."""
+        now = self._clock.seconds()
+        was_full = now < self._full_until.get(name, -inf)
+        self._full_until[name] = now + TOMBSTONE_SETTLE_SECONDS
+        if not was_full:
+            self.update()
+
+    def update(self) -> None:
+        """Set `Store.is_full_cache`. Call it several times per second."""
+        view, is_cut_off = self._ring.view, self._own_writes.may_be_cut_off
+        is_attached = not is_cut_off and view.own_id in view.live and not self._copies.has_branch()
+        was_attached, self._was_attached = self._was_attached, is_attached
+        is_node_full = self._is_full("", self._keyspace)
+        for store in self._keyspace.stores.values():
+            if was_attached and not is_attached:
+                self._own_writes.keep_deletions(store)
+            elif is_attached and not self._copies.is_settled and store.latest_lost_tombstone and self._has_diverged(store):
+                self._prepare_merge(store)
+            is_full = (is_node_full or self._is_full(store.name, store)) and self._copies.is_one_way(store)
+            if is_full or store.is_full_cache:
+                takes_writes = is_cut_off or store.owned is None or 1 in store.owned
+                store.set_full(is_full=is_full and (is_attached or not takes_writes))
+
+    def _prepare_merge(self, store: Store) -> None:
+        """Give tombstones to the recent removals of failed primaries, because the replicas have not agreed on them."""
+        ring = self._ring.committed
+        if self._merged_in.get(store.name) != ring.version:
+            self._merged_in[store.name] = ring.version
+            store.keep_removals(0, lambda stamp: origin_of(stamp) not in ring.live)
+
+    def _on_elected(self, name: str, slots: int, empty: int) -> None:
+        if name in self._keyspace.stores:
+            self._prepare_merge(self._keyspace.stores[name])
+
+    def _has_diverged(self, store: Store) -> bool:
+        """Return whether a slot election has detached a copy that this node has as a replica in sync."""
+        copies = self._copies.of(store.name)
+        return bool(copies.unattached & copies.placement.held_by(self._ring.committed.own_id))
+
+    def _is_full(self, name: str, owner: Keyspace | Store) -> bool:
+        if name in self._full_until and self._clock.seconds() < self._full_until[name]:
+            return True
+        return owner.maxmemory > 0 and owner.used_bytes() > owner.maxmemory - owner.maxmemory // _FREE_SHARE

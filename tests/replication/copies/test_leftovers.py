@@ -1,0 +1,128 @@
+"""A key that a full cache has removed stays removed, although it has no tombstone."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from hypercache.replication.sync.anti_entropy import AntiEntropy
+from hypercache.slots import slot_of
+from tests.replication.copies.test_clusters import settle
+from tests.replication.copies.test_replacement import fail_over
+from tests.replication.test_full_memory import held, limited, store_at, write
+
+pytestmark = pytest.mark.medium
+
+
+def full_cache(*settings):
+    """Return the cluster, and 60 keys whose primary is node 2."""
+    cluster = limited("lru", "on", "replication.repair_interval=1000", *settings)
+    write(cluster, "a", 1100)
+    owned = store_at(cluster, 2).owned
+    return cluster, sorted(key for key in held(cluster) if owned[slot_of(key)])[:60]
+
+
+def delete(cluster, number, keys):
+    client = cluster.client(number)
+    assert {client.ask("DEL", key) for key in keys} == {1}
+    cluster.run(0.05)
+
+
+def forget_removals(cluster, keys):
+    for store in 2 * [store_at(cluster, number) for number in cluster.running()]:
+        store._tombstones.age_removals(store.now_ms, 0, expects_more=True)
+    assert not any(store_at(cluster, number).tombstone(key) for number in cluster.running() for key in keys)
+
+
+def miss_deletions(cluster, keys):
+    """Let node 3 stay in sync without a link to node 2."""
+    cluster.world.wires.reject([(2, 3), (3, 2)])
+    cluster.wait(lambda: cluster.node(2).sharding.replication.replicator.link_to(3) is None)
+    delete(cluster, 2, keys)
+    forget_removals(cluster, keys)
+    assert 3 in cluster.node(2).sharding.ring.committed.live
+
+
+@pytest.mark.parametrize("has_non_member", [False, True])
+def test_a_follower_whose_outbox_has_overflowed_drops_its_leftovers(has_non_member):
+    cluster, keys = full_cache("replication.outbox=20")
+    cluster.node(3).sharding.replication.non_members.has_admitted = has_non_member
+    expected = held(cluster) - set(keys)
+    miss_deletions(cluster, keys)
+    settle(cluster)
+    cluster.run(5.0)
+    assert held(cluster) == expected
+
+
+@pytest.mark.parametrize("occasion", ["sync", "handover"])
+def test_a_follower_that_begins_the_comparison_drops_its_leftovers(occasion):
+    cluster, keys = full_cache("replication.outbox=20")
+    expected = held(cluster) - set(keys)
+    miss_deletions(cluster, keys)
+    # Node 2 misses these, so it wants them in the same pulls.
+    owned = store_at(cluster, 3).owned
+    assert cluster.ask(3, "MSET", *[word for key in sorted(expected) if owned[slot_of(key)] for word in (key, "later")]) == b"OK"
+    with patch.object(AntiEntropy, "_shared", return_value=[]):
+        cluster.heal()
+        cluster.wait(lambda: cluster.node(2).sharding.replication.replicator.link_to(3))
+        cluster.run(1.0)
+    assert store_at(cluster, 3).contains(keys[0])
+    if occasion == "sync":
+        cluster.node(3).sharding.replication.anti_entropy.meet(2, known=True)
+    else:
+        cluster.stop(2)
+    cluster.run(5.0)
+    assert cluster.ask(3, "EXISTS", *keys) == 0
+    assert cluster.ask(3, "EXISTS", *expected) == len(expected)
+
+
+def test_a_failover_passes_on_the_deletions_that_one_replica_lacks():
+    cluster, keys = full_cache()
+    miss_deletions(cluster, keys)
+    cluster.kill(2)
+    cluster.run(5.0)
+    assert held(cluster).isdisjoint(keys)
+
+
+def test_a_merge_after_a_failover_keeps_the_recent_deletions():
+    cluster, keys = full_cache()
+    cluster.partition([2], [3])
+    delete(cluster, 2, keys)
+    cluster.pause(2)
+    for number in (1, 3):
+        cluster.node(number).sharding.replication.inbound.by_node[2].torn = True
+    cluster.kill(2)
+    cluster.run(10.0)
+    assert cluster.ask(3, "EXISTS", *keys) == 0
+
+
+def test_a_node_that_returns_brings_no_key_back():
+    cluster, keys = full_cache("replication.outbox=20")
+    fail_over(cluster, 2)
+    delete(cluster, 1, keys)
+    forget_removals(cluster, keys)
+    settle(cluster)
+    assert held(cluster).isdisjoint(keys)
+
+
+@pytest.mark.parametrize("has_noticed", [False, True])
+def test_the_deletions_of_a_node_that_was_cut_off_count(has_noticed):
+    cluster, keys = full_cache("replication.outbox=20")
+    cluster.partition([2], [1, 3])
+    cluster.run(5.0 if has_noticed else 0.0)
+    delete(cluster, 2, keys)
+    cluster.run(5.0)
+    settle(cluster)
+    assert held(cluster).isdisjoint(keys)
+
+
+def test_a_removal_that_no_replica_in_sync_has_does_not_keep_a_key_out():
+    cluster, keys = full_cache()
+    cluster.pause(3)
+    store = store_at(cluster, 3)
+    assert store.apply_delete(keys[0], store_at(cluster, 1).next_stamp())
+    cluster.run(15.0)
+    cluster.resume(3)
+    settle(cluster)
+    assert keys[0] in held(cluster)
