@@ -54,10 +54,11 @@ def _cluster(rng: random.Random) -> SwarmScenario:
         memory=memory,
         has_small_outbox=has_small_limits and rng.random() < 0.8,
         has_few_tombstones=has_small_limits and rng.random() < 0.8,
-        has_standby=rng.random() < 0.12 and memory is Memory.UNLIMITED and persistence != "storage",
+        has_standby=rng.random() < 0.12 and persistence != "storage",
         is_held=rng.random() < 0.08,
         out_after=3 if rng.random() < 0.3 else 0,
         skew=rng.choice((0.0, 0.0, 0.05, 0.5)),
+        has_small_node=rng.random() < 0.3 and memory is Memory.EVICTING,
     )
 
 

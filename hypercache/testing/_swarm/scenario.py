@@ -10,6 +10,7 @@ from hypercache.cluster_state.state import Level
 
 HELD_LEVEL: Final = 5
 MAXMEMORY_BYTES: Final = 800_000
+SMALL_MAXMEMORY_BYTES: Final = 600_000
 
 
 class Memory(StrEnum):
@@ -76,6 +77,7 @@ class SwarmScenario:
     persistence: str = "none"
     fsync: str = "everysec"
     memory: Memory = Memory.UNLIMITED
+    has_small_node: bool = False  # whether node 2 has `SMALL_MAXMEMORY_BYTES`
     has_small_outbox: bool = False
     has_few_tombstones: bool = False
     has_standby: bool = False
@@ -119,6 +121,12 @@ class SwarmScenario:
             f"cluster.max_feature_level={HELD_LEVEL}": self.is_held,
         }
         return settings + [setting for setting, applies in optional.items() if applies]
+
+    def standby_settings(self) -> list[str]:
+        """Return the settings of the standby's one node. It has the same memory limit if each source node holds all keys."""
+        nodes = self.nodes + sum(each.kind == "Join" for each in self.steps)
+        holds_all = all(each.replicas >= nodes for each in self.stores)
+        return [each for each in self.settings() if holds_all or not each.startswith("memory.maxmemory")]
 
     def __str__(self) -> str:
         cluster = f"cluster: {self.nodes} nodes ({_differences(self, 'nodes', 'stores', 'steps')})"

@@ -14,7 +14,7 @@ from hypercache.store import DEFAULT_STORE
 from hypercache.testing._swarm.checks.losses import Losses
 from hypercache.testing._swarm.checks.timeline import Conditions, Timeline
 from hypercache.testing._swarm.load import Load
-from hypercache.testing._swarm.scenario import Memory
+from hypercache.testing._swarm.scenario import SMALL_MAXMEMORY_BYTES, Memory
 from hypercache.testing._swarm.workloads.registers import SWAPPED_STORES
 from hypercache.testing.cluster._storage import add_storage_node
 from hypercache.testing.cluster._whole.world import WholeWorld
@@ -54,7 +54,9 @@ class Stage:
         self.world = world = WholeWorld(seed, [_VNODES_COUNT] * size, [0.0] * size, settings, plugins)
         for host in world.hosts.values():
             host.ahead = world.random.random() * scenario.skew
-        standby = WholeWorld(seed, [_VNODES_COUNT], [0.0], settings, plugins, world) if scenario.has_standby else world
+        standby = (
+            WholeWorld(seed, [_VNODES_COUNT], [0.0], scenario.standby_settings(), plugins, world) if scenario.has_standby else world
+        )
         self.operator = Pair(world, standby)
         self.timeline = Timeline()
         self.losses = Losses(scenario, self.timeline)
@@ -65,7 +67,7 @@ class Stage:
         self.reserved_until = 0.0  # no step begins before this time
         self.has_mapping = False  # whether the operator has mapped a database number
         self.elections: list[tuple[float, int, str]] = []  # the time, node and store of each slot election
-        world.started.subscribe(self._watch_elections)
+        world.started.subscribe(self._watch_elections, self._limit_memory)
 
     @property
     def now(self) -> float:
@@ -137,6 +139,10 @@ class Stage:
             self.stopped.discard(host.number)
             host.start()
             self.observe()
+
+    def _limit_memory(self, host: Host) -> None:
+        if self.scenario.has_small_node and host.number == 2 and host.node is not None:
+            host.node.keyspace.maxmemory = SMALL_MAXMEMORY_BYTES
 
     def _watch_elections(self, host: Host) -> None:
         assert host.node is not None, "it has just started"

@@ -135,9 +135,9 @@ class Losses:
         return outage.behind_max >= store.replicas
 
     def may_elect(self, store: StoreSpec, time: float) -> bool:
-        """Return whether a slot may lack a replica in sync at some time. One that refuses writes for lack of memory is none."""
+        """Return whether a slot may lack a replica in sync at some time."""
         outages = [each for each in self.timeline.outages if each.start <= time <= each.end]
-        return any(self.has_none_in_sync(store, each) or each.start < self.timeline.full_until + LAG_SECONDS for each in outages)
+        return any(self.has_none_in_sync(store, each) for each in outages)
 
     def may_need_recovery(self, store: StoreSpec, absent: Iterable[int] = ()) -> bool:
         """Return whether a majority of a quorum store's replicas may have lost writes together, or be ``absent`` now."""

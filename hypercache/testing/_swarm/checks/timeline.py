@@ -81,7 +81,7 @@ class Timeline:
     def __init__(self) -> None:
         self.moments: list[Moment] = []
         self.outages: list[Outage] = []
-        self.full_until = -inf  # before this time, a replica may refuse writes for lack of memory
+        self.full_until = -inf  # before this time, memory is full and nothing is evicted
         self._recovered_at: dict[int, float] = {}
         self._outage_ends_at = -inf
 
@@ -97,7 +97,7 @@ class Timeline:
         failed = down.union(*(nodes - each for each in conditions.majorities(nodes)))
         has_majority = bool(conditions.majorities(nodes - down))
         behind = failed | {node for node, until in self._recovered_at.items() if until > time}
-        recovered_at = max(time, self.full_until) + RECOVERY_SECONDS
+        recovered_at = time + RECOVERY_SECONDS
         # No node recovers without a majority.
         self._recovered_at.update(dict.fromkeys(failed if has_majority else behind, recovered_at))
         moment = Moment(time, conditions, failed, failed if has_majority else nodes, behind)
@@ -112,7 +112,7 @@ class Timeline:
 
     def replicated_at(self, time: float) -> float:
         """Return when a write of some time must have reached all replicas that have not failed."""
-        return max(time, self.full_until) + LAG_SECONDS
+        return time + LAG_SECONDS
 
     def during(self, start: float, end: float) -> list[Moment]:
         """Return the moments that overlap a period."""
