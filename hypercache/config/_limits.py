@@ -11,7 +11,8 @@ CREDENTIAL_SKEW_SECONDS: Final = 60.0
 # Slots, forwarding, anti-entropy
 
 REPAIR_INTERVAL_SECONDS: Final = 10.0
-REBALANCE_BYTES_PER_SECOND: Final = 32 * MIB
+# No limit: a sync yields to clients by itself.
+REBALANCE_BYTES_PER_SECOND: Final = 0
 
 # Stores
 

@@ -55,3 +55,6 @@ DRAIN_WORKERS_SECONDS: Final = 0.25
 
 # How many imports a member reports.
 IMPORT_PROGRESS_MAX_COUNT: Final = 32
+
+# Backfill and warm-up load a database that cannot yield to its other users. This applies without `replication.rebalance_rate`.
+STORAGE_SYNC_BYTES_PER_SECOND: Final = 32 << 20

@@ -10,7 +10,7 @@ from twisted.internet.task import deferLater
 from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, DRAIN_STALL_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence._disk_watch import WatchedDisk
-from hypercache.roles._limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS
+from hypercache.roles._limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS, STORAGE_SYNC_BYTES_PER_SECOND
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp
@@ -76,7 +76,7 @@ class StorageTier:
             is_settled=progress.is_settled,
             has_nodes=lambda: bool(self._members()),
         )
-        rate = settings.replication.rebalance_rate
+        rate = settings.replication.rebalance_rate or STORAGE_SYNC_BYTES_PER_SECOND
         # Ensures that every storage node has all records.
         self.backfill = Backfill(
             keyspace,
