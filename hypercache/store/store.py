@@ -594,6 +594,10 @@ class Store:
             stamp = tombstones.floors[slot]
         return stamp if stamp > self.floor else 0
 
+    def keep_tombstones(self, is_needed: Callable[[bytes], bool]) -> None:
+        """Keep the tombstones of some keys also at the limit of their number, and in a full memory."""
+        self._tombstones.is_needed = is_needed
+
     def is_evicted(self, key: bytes) -> bool:
         """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""
         return key in self._tombstones.evicted

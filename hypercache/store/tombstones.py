@@ -94,6 +94,7 @@ class Tombstones:
         "count",
         "evicted",
         "floors",
+        "is_needed",
         "latest_lost",
         "limit",
         "lost",
@@ -117,6 +118,7 @@ class Tombstones:
         # Whether a slot's oldest tombstones become its floor near the limit, or are just dropped. False with a storage tier, where
         # a key that is missing from memory may still exist.
         self.raises_floors = True
+        self.is_needed: Callable[[bytes], bool] | None = None  # returns whether a tombstone stays even beyond the limits
         self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
         # Expired keys whose event the primary may not have published (`hypercache.store.expiry_events`): the record's stamp, and
         # when to forget it in Unix milliseconds. A later deletion removes the entry at once, because its tombstone may not last.
@@ -372,21 +374,26 @@ class Tombstones:
         Evictions in ``unreplicated`` are kept, since they have not been replicated yet. With ``evicted``, only eviction markers are
         dropped.
         """
-        for step in range(_STEP_COUNT):
+        entries = len(self._aged) + len(self._recent)
+        for _ in range(_STEP_COUNT):
             order = self._aged or self._recent
             if not order or (order[0][0] in unreplicated if order[0][0] in self.evicted else evicted):
-                return step > 0
+                break
             self._drop_oldest()
-        return True
+        return len(self._aged) + len(self._recent) < entries
 
     def _drop_oldest(self, until: int = 0) -> None:
         """Drop the oldest entry. It does not count as lost if its stamp is at or below ``until``."""
         order = self._aged or self._recent
         if order:
             key, stamp = order.popleft()
-            self.used_bytes -= len(key) + _ORDER_BYTES
             slot = slot_of(key)
-            if self.by_slot.get(slot, _EMPTY).get(key) == stamp:
+            is_current = self.by_slot.get(slot, _EMPTY).get(key) == stamp
+            if is_current and stamp > until and self.is_needed is not None and self.is_needed(key):
+                self._recent.append((key, stamp))
+                return
+            self.used_bytes -= len(key) + _ORDER_BYTES
+            if is_current:
                 if stamp > until and not self._raise_floor(slot, stamp):
                     self.lost += 1
                     self.latest_lost = max(self.latest_lost, stamp)

@@ -198,6 +198,20 @@ def test_a_discarded_write_that_has_expired_does_not_delete_the_key_in_the_tier(
     assert (cluster.stored(key), cluster.ask(old, "GET", key)) == (b"old", b"old")
 
 
+@pytest.mark.medium
+def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() -> None:
+    keys = [b"{t}%d" % number for number in range(10)]
+    cluster, old = with_confirmed(keys[0], "replication.tombstones_max=2", "replication.outbox=2")
+    assert cluster.ask(old, "MSET", *[word for key in keys for word in (key, "old")]) == b"OK"
+    cluster.drain()
+    cut_off(cluster, old)
+    wait_until_down(cluster, old)
+    cluster.world.wires.reject([pair for each in cluster.world.hosts if each != old for pair in ((old, each), (each, old))])
+    assert {cluster.ask(old, "DEL", key) for key in keys} == {1}
+    recover(cluster)
+    assert [cluster.stored(key) for key in keys] == cluster.ask(old, "MGET", *keys) == [b"old"] * 10
+
+
 def test_an_expired_write_of_the_only_replica_replaces_the_earlier_value_in_the_tier() -> None:
     cluster, only = with_confirmed(b"k", "replication.replicas=1")
     cluster.partition([only], [cluster.storage.number])

@@ -11,6 +11,7 @@ storage nodes, which may have records that are not in any cache.
 
 from __future__ import annotations
 
+from functools import partial
 from operator import gt
 from typing import TYPE_CHECKING, Any, Final
 
@@ -132,6 +133,7 @@ class Backfill:
             self.progress.backings[store.name] = StoreBacking(self._queue, store, self._read_through)
         backing: Any = self.progress.backings[store.name]
         store.backing = backing
+        store.keep_tombstones(partial(self._queue.holds_change, store))
 
     def stop(self) -> None:
         """Stop comparing."""

@@ -233,6 +233,11 @@ class WriteBehind(Sink):
         name = (store, key, False)
         return name in self.pending or name in self._buffered
 
+    def holds_change(self, store: Store, key: bytes) -> bool:
+        """Return whether a key has a change that is not released. A primary can discard a deletion only by its tombstone."""
+        name = (store.name, key, False)
+        return self._release is not None and (name in self._release.held or name in self._buffered or key in (store.dirty or ()))
+
     def has_newer(self, store: str, key: bytes) -> bool:
         """Return whether the local state of a key is newer than the storage tier's. If so, a missing key was deleted."""
         return self.is_pending(store, key) and (store, key, False) not in self._in_transit
