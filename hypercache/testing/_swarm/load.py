@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from enum import StrEnum
 from functools import partial
 from itertools import count
@@ -72,12 +73,14 @@ class Load:
             self._active += [self.new_group(kind, store) for _ in range(kind.groups)]
 
     def remove_store(self, store: StoreSpec) -> None:
-        """End the workloads of a store that is about to be dropped, and ignore the reads in flight."""
+        """End the workloads of a store that is about to be dropped. The requests in flight may run in its successor."""
         del self.stores[store]
         self._active = [each for each in self._active if each.store != store]
         for group in self.groups:
             if group.store == store:
                 group.reads = [each for each in group.reads if each.is_acknowledged]
+                # A copy keeps its unknown outcome.
+                group.writes = [replace(each) if each in self.clients.pending else each for each in group.writes]
 
     def new_group(self, kind: type[_Workload], store: StoreSpec) -> _Workload:
         """Return a workload on new keys."""
