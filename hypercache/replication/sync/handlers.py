@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from zope.interface import implementer
 
+from hypercache.changes.record_codec import TOMBSTONE, stamp_in
 from hypercache.interfaces import IMessageHandler
 from hypercache.replication.sync._screening import versions_of
 from hypercache.wire import ErrorCode
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.replication.sync.failover import Failover
     from hypercache.replication.sync.handover_source import HandoverSource
+    from hypercache.store import Store
     from hypercache.wire import Extension, Message
 
 _FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "this node exchanges no data with that one before a failover")
@@ -85,7 +87,8 @@ def sync_handlers(
     def admit(link: PeerLink, message: SlotRecords, extension: Extension | None) -> bool:
         if not stale_writes.accepts(link, message.store, versions_of(message)):
             return False
-        if (stream := inbound.of(link)) is not None:
+        stream = inbound.of(link)
+        if stream is not None and not _repeats_removals(anti_entropy.keyspace.stores.get(message.store), message):
             stream.applied_records(link.boot, (extension and extension.exchange) or 0)
             inbound.outside_unit(link.node_id)
         return True
@@ -104,6 +107,16 @@ def sync_handlers(
         SyncHandler(HandoverRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),
         SyncHandler(HandoverLagRequest, lambda context, message: source.respond_with_lag(context.node_id, _view(context) or 0)),
     ]
+
+
+def _repeats_removals(store: Store | None, message: SlotRecords) -> bool:
+    """Return whether a batch has only the tombstones of removals that a store has already applied. It tears no transaction."""
+    return store is not None and all(
+        each.kind == TOMBSTONE
+        and not store.table.stamp_of(each.key)
+        and stamp_in(each) <= max(store.tombstone(each.key), store.latest_lost_tombstone)
+        for each in message.records
+    )
 
 
 def _view(context: PeerContext) -> int | None:

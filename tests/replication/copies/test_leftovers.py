@@ -126,3 +126,14 @@ def test_a_removal_that_no_replica_in_sync_has_does_not_keep_a_key_out():
     cluster.resume(3)
     settle(cluster)
     assert keys[0] in held(cluster)
+
+
+def test_tombstones_that_only_the_primary_has_kept_do_not_tear_a_follower():
+    cluster, keys = full_cache()
+    delete(cluster, 2, keys)
+    store_at(cluster, 2).keep_removals(0, bool)
+    replication = cluster.node(3).sharding.replication
+    torn_changes, records = replication.inbound.torn_changes, replication.anti_entropy.records
+    replication.anti_entropy.meet(2, known=True)
+    cluster.run(2.0)
+    assert (replication.inbound.torn_changes, replication.anti_entropy.records >= records + len(keys)) == (torn_changes, True)
