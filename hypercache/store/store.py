@@ -594,9 +594,13 @@ class Store:
             stamp = tombstones.floors[slot]
         return stamp if stamp > self.floor else 0
 
-    def keep_tombstones(self, is_needed: Callable[[bytes], bool]) -> None:
-        """Keep the tombstones of some keys also at the limit of their number, and in a full memory."""
-        self._tombstones.is_needed = is_needed
+    def follow_queue(self, is_queued: Callable[[bytes], bool]) -> None:
+        """Define `is_queued`. No limit drops such a key's tombstone, without which a new primary could not discard the deletion."""
+        self._tombstones.is_needed = is_queued
+
+    def is_queued(self, key: bytes) -> bool:
+        """Return whether this node has yet to send the storage tier a change of a key."""
+        return self._tombstones.is_needed is not None and self._tombstones.is_needed(key)
 
     def is_evicted(self, key: bytes) -> bool:
         """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""

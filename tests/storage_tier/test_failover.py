@@ -212,6 +212,23 @@ def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() 
     assert [cluster.stored(key) for key in keys] == cluster.ask(old, "MGET", *keys) == [b"old"] * 10
 
 
+@pytest.mark.medium
+def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
+    key = b"{t}k"
+    cluster, old = with_confirmed(key)
+    others = cut_off(cluster, old)
+    wait_until_down(cluster, old)
+    cluster.run(3.0)
+    stores = {number: cluster.node(number).keyspace.stores["default"] for number in cluster.world.hosts}
+    for number in others:
+        # As after an eviction whose marker was dropped.
+        stores[number].table.delete(key)
+    cluster.heal()
+    cluster.wait(lambda: not stores[old].contains(key), step=0.001)
+    recover(cluster)
+    assert cluster.ask(old, "GET", key) == b"old"
+
+
 def test_an_expired_write_of_the_only_replica_replaces_the_earlier_value_in_the_tier() -> None:
     cluster, only = with_confirmed(b"k", "replication.replicas=1")
     cluster.partition([only], [cluster.storage.number])

@@ -260,7 +260,7 @@ class CopyGate:
         verdict, unheld = Verdict.ACCEPT, Verdict.ACCEPT if is_swap else Verdict.REFUSE
         if report is not None:
             verdict = self._verdict(node_id, report, name, slot, is_own_write=True, unheld=unheld)
-        if verdict is Verdict.DISCARD and view.unsharded and self._copies.drops_floor_of(store):
+        if verdict is Verdict.DISCARD and view.unsharded and self._copies.drops_stale_data(store):
             return False
         serves = self.serves(name, slot)
         is_planned = view.unsharded and node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
@@ -285,7 +285,7 @@ class CopyGate:
         is_sharded = not self._copies.of(store.name).placement.view.unsharded
         return (
             is_sharded
-            or (store.backing is not None and not self._copies.drops_floor_of(store))
+            or (store.backing is not None and not self._copies.drops_stale_data(store))
             or not has_majority_side(self._state())
             or self._merges_if_independent(report, store, b"")
         )

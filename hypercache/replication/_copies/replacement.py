@@ -21,7 +21,7 @@ from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.replication.sync.diff import keys_of, known_records, slot_pull
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import ALL_SLOTS, flags_of, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
 from hypercache.wire import Extension, Message, More, Status
 from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
 
@@ -201,6 +201,17 @@ class Replacement:
                 job.pull_again(store.name, slots)
             self._copies.update(store.name, slots, Copy.half_replaced)
 
+    def drop_unqueued(self, node_id: int, name: str, keys: list[bytes]) -> list[bytes]:
+        """See `Replacer`. The primary would have to load each from the tier, and could evict it again before the next attempt."""
+        store = self._keyspace.stores[name]
+        if store.backing is None or self._changes.script_suspended():
+            return keys
+        is_replaced = self._copies.replaced_by(node_id, store, with_tier=True).to_bytes(SLOTS)
+        dropped = dict.fromkeys(key for key in keys if is_replaced[slot_of(key)] and not store.is_queued(key))
+        if dropped:
+            self._changes.forget_keys(store, dropped)
+        return [key for key in keys if key not in dropped]
+
     # Floors
 
     def check_floors(self, node_id: int) -> bool:
@@ -211,7 +222,7 @@ class Replacement:
             if store.floor <= store.creation_floor or check in self._confirmed_floors:
                 continue
             is_unsharded = self._copies.of(store.name).placement.view.unsharded
-            if is_unsharded and self._copies.replaced_by(node_id, store, for_floor=True) & flags_of((0,)):
+            if is_unsharded and self._copies.replaced_by(node_id, store, with_tier=True) & flags_of((0,)):
                 is_waiting = True
                 if check not in self._floor_checks:
                     self._floor_checks.add(check)
@@ -225,7 +236,7 @@ class Replacement:
         if floor >= offered:
             self._confirmed_floors.add((node_id, store.name))
         elif offered == store.floor:
-            self._require_replaced(node_id, store, flags_of((0,)), for_floor=True)
+            self._require_replaced(node_id, store, flags_of((0,)), with_tier=True)
             self._first_drops.setdefault(store.name, store.stamp)
             self._changes.reset(store, floor)
             for job in self._jobs_of(store):
@@ -262,9 +273,9 @@ class Replacement:
     def _jobs_of(self, store: Store) -> list[SyncJob]:
         return [job for jobs in self._anti_entropy.jobs.values() for job in jobs if store.name in job.stores]
 
-    def _require_replaced(self, node_id: int, store: Store, slots: int, *, for_floor: bool = False) -> None:
+    def _require_replaced(self, node_id: int, store: Store, slots: int, *, with_tier: bool = False) -> None:
         is_current = self._keyspace.stores.get(store.name) is store and not self._changes.script_suspended()
-        if not is_current or slots & ~self._copies.replaced_by(node_id, store, for_floor=for_floor):
+        if not is_current or slots & ~self._copies.replaced_by(node_id, store, with_tier=with_tier):
             raise _InterruptedError("the copies have changed")
 
     async def _request(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:

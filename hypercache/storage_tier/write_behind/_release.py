@@ -40,7 +40,7 @@ class Release:
         self._index = index
         self._keyspace = keyspace
         self._copied = copied
-        self._returns = 0  # how often this node has got in sync again, or has discarded a flush
+        self._returns = 0  # how often this node has got in sync again, or has discarded changes
         self._is_advancing = False
 
     def add(self, changes: Iterable[QueuedChange]) -> None:
@@ -72,20 +72,23 @@ class Release:
         """Return the held changes whose keys have a later version. Call it when this node is in sync again."""
         self._returns += 1
         stale = []
-        for name, (_, stamp) in self.held.items():
+        for name in self.held:
             store, key = self._discardable_in(name), name[1]
-            if store is None or name[2] or key in (store.dirty or ()):
-                continue
-            record = store.record(key)
-            current = store.tombstone(key) if record is None else record.stamp
-            if current > stamp and not is_same_write(stamp, current):
+            if store is not None and not name[2] and key not in (store.dirty or ()) and self.is_overwritten(store, key):
                 stale.append(name)
         return stale
 
-    def find_all(self, store: str) -> list[Name]:
-        """Return the held changes of a store. Call it when they are discarded together with a flush."""
-        self._returns += 1
-        return [name for name in self.held if name[0] == store and name not in self._copied]
+    def find_dropped(self, store: str, keys: Iterable[bytes] | None) -> list[Name]:
+        """Return the held changes of some keys, or for None of a whole store. Call it when they are discarded."""
+        names = [name for name in self.held if name[0] == store] if keys is None else [(store, key, False) for key in keys]
+        dropped = [name for name in names if name in self.held and name not in self._copied]
+        self._returns += bool(dropped)
+        return dropped
+
+    def is_overwritten(self, store: Store, key: bytes) -> bool:
+        """Return whether a key has a held change, and a later version in memory."""
+        held, current = self.held.get((store.name, key, False)), store.last_stamp(key)
+        return held is not None and current > held[1] and not is_same_write(held[1], current)
 
     def _on_advanced(self, _: bool) -> None:
         self._is_advancing = False

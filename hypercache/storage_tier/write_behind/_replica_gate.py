@@ -67,7 +67,7 @@ class ReplicaGate:
 
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
-        return self._ring.committed.of(store.name).unsharded and self._copies.drops_floor_of(store)
+        return self._ring.committed.of(store.name).unsharded and self._copies.drops_stale_data(store)
 
     def maintain(self) -> None:
         """Keep the waits going, and notice when a node without slots has caught up. Call this periodically."""

@@ -133,7 +133,7 @@ class Backfill:
             self.progress.backings[store.name] = StoreBacking(self._queue, store, self._read_through)
         backing: Any = self.progress.backings[store.name]
         store.backing = backing
-        store.keep_tombstones(partial(self._queue.holds_change, store))
+        store.follow_queue(partial(self._queue.has_change, store))
 
     def stop(self) -> None:
         """Stop comparing."""

@@ -233,10 +233,12 @@ class WriteBehind(Sink):
         name = (store, key, False)
         return name in self.pending or name in self._buffered
 
-    def holds_change(self, store: Store, key: bytes) -> bool:
-        """Return whether a key has a change that is not released. A primary can discard a deletion only by its tombstone."""
+    def has_change(self, store: Store, key: bytes) -> bool:
+        """Return whether the current version of a key is pending, or still in the store's journal."""
         name = (store.name, key, False)
-        return self._release is not None and (name in self._release.held or name in self._buffered or key in (store.dirty or ()))
+        if key in (store.dirty or ()) or name in self._buffered or name in self._deltas:
+            return True
+        return name in self.pending and not (self._release is not None and self._release.is_overwritten(store, key))
 
     def has_newer(self, store: str, key: bytes) -> bool:
         """Return whether the local state of a key is newer than the storage tier's. If so, a missing key was deleted."""
@@ -333,14 +335,14 @@ class WriteBehind(Sink):
             self._buffer(QueuedChange(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
 
     def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
-        """Remove a discarded flush, and the other held changes of its store. The primary queues those that count."""
-        if keys is not None or self._release is None:
+        """Remove the held changes of dropped keys, or all of a store whose flush is discarded. The primary queues what counts."""
+        if self._release is None:
             return
-        for buffer in (self._buffered, self._deltas):
+        for buffer in (self._buffered, self._deltas) if keys is None else ():
             for name in [name for name in buffer if name[0] == store.name and name not in self._in_transit]:
                 del buffer[name]
                 self._large_values.forget(name)
-        for name in self._release.find_all(store.name):
+        for name in self._release.find_dropped(store.name, keys):
             self._discard(name)
 
     def add(self, record: StoredRecord) -> None:
