@@ -229,6 +229,23 @@ def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
     assert cluster.ask(old, "GET", key) == b"old"
 
 
+@pytest.mark.medium
+def test_a_flush_that_only_a_node_without_the_store_has_received_does_not_reach_the_tier() -> None:
+    cluster = TierCluster(5)
+    cluster.set_sharding("off")
+    cluster.run(2.0)
+    assert cluster.ask(1, "SET", "k", "old") == b"OK"
+    cluster.drain()
+    old, *replicas = cluster.node(1).sharding.ring.committed.of("default").holders(0, 3)
+    cluster.partition([old], replicas)
+    cluster.client(old).send_all(["MULTI"], ["FLUSHDB"], ["SET", "k", "new"], ["EXEC"])
+    cluster.run(0.1)
+    cut_off(cluster, old)
+    wait_until_down(cluster, old)
+    recover(cluster)
+    assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"old"
+
+
 def test_an_expired_write_of_the_only_replica_replaces_the_earlier_value_in_the_tier() -> None:
     cluster, only = with_confirmed(b"k", "replication.replicas=1")
     cluster.partition([only], [cluster.storage.number])

@@ -6,6 +6,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING
 
+from hypercache.changes.stamps import origin_of
 from hypercache.listeners import Listeners
 from hypercache.replication._replica_acks import ReplicaAcks
 from hypercache.serving import Request, StoreKind
@@ -68,6 +69,11 @@ class ReplicaGate:
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
         return self._ring.committed.of(store.name).unsharded and self._copies.drops_stale_data(store)
+
+    def vouches_for_floor(self, store: Store) -> bool:
+        """Return False if a failover could discard a store's floor without this node, which is not its origin and no replica."""
+        is_replica = bool(self._ring.committed.of(store.name).has(self._replicator.replicas_of(store)))
+        return is_replica or origin_of(store.floor) in (0, self._ring.own_id) or not self.may_discard_flush(store)
 
     def maintain(self) -> None:
         """Keep the waits going, and notice when a node without slots has caught up. Call this periodically."""

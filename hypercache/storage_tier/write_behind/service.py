@@ -331,7 +331,7 @@ class WriteBehind(Sink):
 
     def flushed(self, store: Store, floor: int) -> None:
         """Buffer the new floor. It supersedes earlier changes at or below it."""
-        if floor and self._is_backed(store):
+        if floor and self._is_backed(store) and (self._gate is None or self._gate.vouches_for_floor(store)):
             self._buffer(QueuedChange(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
 
     def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
