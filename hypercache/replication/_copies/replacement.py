@@ -187,10 +187,11 @@ class Replacement:
     def _drop(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> int:
         """Drop the keys that still have these stamps, and return their slots. A key that has expired since is still in the log."""
         keys = [key for key, stamp in stamps.items() if store.last_stamp(key) in (stamp, 0)]
+        if not keys:
+            return 0
         slots = flags_of(map(slot_of, keys))
-        if keys:
-            self._require_replaced(node_id, store, slots)
-            self._changes.forget_keys(store, keys)
+        self._require_replaced(node_id, store, slots)
+        self._changes.forget_keys(store, keys)
         return slots
 
     def _mark_incomplete(self, store: Store, slots: int) -> None:

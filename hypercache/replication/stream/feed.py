@@ -34,6 +34,7 @@ from hypercache.wire.messages import GenericError, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from hypercache.changes.record_batches import Keys
     from hypercache.replication.stream.backfill import Backfill
     from hypercache.wire.extension import Trace
     from hypercache.wire.parts import Payload
@@ -268,7 +269,7 @@ class Feed:
         frames: list[Payload] = []
         # Background traffic is interleaved with single-key messages, so it rules out batches.
         use_batches = (
-            self.extended and not self.checks_keys and not self.writer.traced.traces and not (background and self.has_background)
+            self.extended and self._may_batch() and not self.writer.traced.traces and not (background and self.has_background)
         )
         use_batches = use_batches and self.writer.batches_fit
         # Limit the keys to what one call would send individually, and the requests to the reserved numbers.
@@ -336,8 +337,15 @@ class Feed:
         popped = self.outbox.pop_batch(max_count)
         assert popped is not None
         name, keys = popped
-        self.writer.write_batch(stores[name], keys, now_ms, frames)
+        self.writer.write_batch(stores[name], self._needed(name, keys) if self.checks_keys else keys, now_ms, frames)
         return len(keys)
+
+    def _may_batch(self) -> bool:
+        return not self.checks_keys
+
+    def _needed(self, name: str, keys: Keys) -> Keys:
+        """Return those keys that the peer needs under the current ring."""
+        return [each for each in keys if self.recipient.needs_key(name, each[0])]
 
     # Responses
 

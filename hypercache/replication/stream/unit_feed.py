@@ -330,9 +330,16 @@ class UnitFeed(Feed):
             self._last_empty = position, self._last_with_changes
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
 
+    def _may_batch(self) -> bool:
+        """Return False if this node is not settled after a ring change. A member may then refuse some keys and take the others."""
+        return not self.checks_keys or any(map(self._needed_slots, self._stores))
+
+    def _needed_slots(self, name: str) -> int:
+        return self.recipient.needed_slots(name) if hasattr(self.recipient, "needed_slots") else 0
+
     def _needed(self, name: str, keys: Keys) -> Keys:
         """Return those keys that the member needs under the current ring."""
-        slots = self.recipient.needed_slots(name) if hasattr(self.recipient, "needed_slots") else 0
+        slots = self._needed_slots(name)
         if slots == ALL_SLOTS:
             return keys
         is_needed = slots.to_bytes(SLOTS)
