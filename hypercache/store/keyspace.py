@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import ASYNC, QUORUM
@@ -31,6 +32,9 @@ _RELEASE_STEPS: Final = 16
 
 _SLACK_SHARE: Final = 16
 """The copies of other nodes' keys may exceed a limit by 1/N before their primaries stop, and by 2/N before they are refused."""
+
+_LOADED_TOMBSTONES_MIN_COUNT: Final = 256
+"""The latest deletions in a log stay in any case, because the logs of the other replicas may end before them."""
 
 _OVERHEAD_SHARE: Final = 16
 """A store whose tombstones may use more than 1/N of the node's limit sheds them before any store loses keys."""
@@ -242,6 +246,18 @@ class Keyspace:
             store = self._create(name)
             (self.stores if _number_of(name) >= 0 else self.undefined)[name] = store
         return store
+
+    def limit_loaded_tombstones(self) -> None:
+        """Drop the oldest tombstones that exceed the node's limit. The log has one for each eviction, and memory has not."""
+        # A cache leaves room for the tombstones that other replicas have kept, because they would displace keys.
+        limit = self.maxmemory - self.maxmemory // _SLACK_SHARE if self._policy.evicts else self.maxmemory
+        while limit and self.used_bytes() > limit:
+            # The level of a named store is not known yet, and a quorum store needs all its tombstones.
+            tombstones = max((store._tombstones for store in self.stores.values()), key=attrgetter("count"))
+            lost = tombstones.lost
+            if tombstones.count <= _LOADED_TOMBSTONES_MIN_COUNT or not tombstones.drop_some():
+                return
+            tombstones.lost = lost
 
     def end_loading(self) -> None:
         """Finish loading and resume the stores' time, so that overdue keys expire."""

@@ -187,3 +187,31 @@ def test_evictions_for_a_replica_publish_their_events():
     subscriber.ask("SUBSCRIBE", "__keyevent@0__:evicted")
     written = write(cluster, "a", 1100)
     assert {each[2] for each in subscriber.replies if each[0] == b"message"} == written - held(cluster) != set()
+
+
+def test_a_node_that_serves_before_it_is_in_sync_evicts_without_tombstones():
+    cluster = limited("lru")
+    write(cluster, "a", 1100)
+    cluster.kill(1, 2, 3, durable=True)
+    cluster.start(1, 2, 3)
+
+    def elected():
+        rings = {number: cluster.node(number).sharding.ring.committed for number in cluster.running()}
+        return [number for number, ring in rings.items() if number in ring.syncing and 1 in ring.owned and not ring.live]
+
+    cluster.wait(elected, step=0.001)
+    assert store_at(cluster, elected()[0]).is_full_cache
+
+
+def test_the_hints_after_an_overflow_are_sent_in_batches():
+    cluster = limited("lru", "on", "replication.outbox=300")
+    cluster.pause(3)
+    cluster.wait(lambda: cluster.node(1).sharding.replication.replicator.link_to(3) is None, 60.0)
+    write(cluster, f"{{{cluster.key_of(1).decode()}}}", 550, value="v")
+    feed, messages = cluster.node(1).sharding.replication.replicator.feeds[3], []
+    assert (feed.overflowed, feed.waiting > 200) == (True, True)
+    feed.checks_keys = True
+    cluster.node(3).sharding.replication.inbound.outside_unit.subscribe(messages.append)
+    cluster.resume(3)
+    settle(cluster)
+    assert (len(held(cluster)), len(messages) < 30) == (550, True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import IntEnum, auto
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -18,6 +19,12 @@ _FREE_SHARE: Final = 16
 """Memory counts as full if less than 1/N of a limit is free."""
 
 
+class _Standing(IntEnum):
+    UNCERTAIN = auto()  # other nodes may have taken over this node's slots
+    CATCHING_UP = auto()
+    IN_SYNC = auto()
+
+
 class FullCaches:
     """A store needs no tombstones if its old copies are replaced. Only a node that may have to offer its deletions keeps them."""
 
@@ -28,9 +35,10 @@ class FullCaches:
         self._copies = copies
         self._own_writes = own_writes
         self._full_until: dict[str, float] = {}  # by `MemoryReport.store`
-        self._was_attached = True
+        self._standing = _Standing.IN_SYNC
         self._merged_in: dict[str, int] = {}  # by store, the ring version of the last `_prepare_merge`
         copies.changed.subscribe(self.update)
+        self._ring.changed.subscribe(lambda old, new: self.update())
         copies.elected.subscribe(self._on_elected)
 
     def on_evicting(self, name: str) -> None:
@@ -43,19 +51,24 @@ class FullCaches:
 
     def update(self) -> None:
         """Set `Store.is_full_cache`. Call it several times per second."""
-        view, is_cut_off = self._ring.view, self._own_writes.may_be_cut_off
-        is_attached = not is_cut_off and view.own_id in view.live and not self._copies.has_branch()
-        was_attached, self._was_attached = self._was_attached, is_attached
+        view = self._ring.view
+        is_linked = not (self._own_writes.may_be_cut_off or self._copies.has_branch())
+        # A node that is catching up serves the slots that have no replica in sync.
+        standing = _Standing.UNCERTAIN
+        if is_linked and view.own_id in view.live | view.syncing:
+            standing = _Standing.IN_SYNC if view.own_id in view.live else _Standing.CATCHING_UP
+        before, self._standing = self._standing, standing
+        may_merge = standing is _Standing.IN_SYNC and not self._copies.is_settled
         is_node_full = self._is_full("", self._keyspace)
         for store in self._keyspace.stores.values():
-            if was_attached and not is_attached:
+            if standing < before:
                 self._own_writes.keep_deletions(store)
-            elif is_attached and not self._copies.is_settled and store.latest_lost_tombstone and self._has_diverged(store):
+            elif may_merge and store.latest_lost_tombstone and self._has_diverged(store):
                 self._prepare_merge(store)
             is_full = (is_node_full or self._is_full(store.name, store)) and self._copies.is_one_way(store)
             if is_full or store.is_full_cache:
-                takes_writes = is_cut_off or store.owned is None or 1 in store.owned
-                store.set_full(is_full=is_full and (is_attached or not takes_writes))
+                may_offer = standing is _Standing.UNCERTAIN and (store.owned is None or 1 in store.owned)
+                store.set_full(is_full=is_full and not may_offer)
 
     def _prepare_merge(self, store: Store) -> None:
         """Give tombstones to the recent removals of failed primaries, because the replicas have not agreed on them."""

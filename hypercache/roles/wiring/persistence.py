@@ -202,6 +202,7 @@ class LocalPersistence:
         """Load for one time slice. Return False when loading is complete."""
         end = self._timer() + PERSIST_LOAD_SLICE_SECONDS
         for _ in self._steps:
+            self._keyspace.limit_loaded_tombstones()
             now = self._timer()
             if now >= self._load_logged_at + _PROGRESS_SECONDS:
                 self._load_logged_at = now
@@ -214,6 +215,7 @@ class LocalPersistence:
                 )
             if now >= end:
                 return True
+        self._keyspace.limit_loaded_tombstones()
         return False
 
     def _begin_persisting(self, disk: Disk) -> None:

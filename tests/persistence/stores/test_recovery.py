@@ -13,6 +13,7 @@ from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import ALWAYS, StoreSegments, snapshot_name
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
+from hypercache.store import Keyspace
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.values import Encoded
 from hypercache.values.expiring_hashes import ExpiringHash
@@ -512,3 +513,18 @@ def test_writes_after_a_clock_correction_win_on_recovery() -> None:
     again = node.again("mode=log", disk=copied(node.disk))
     assert again.held() == node.held()
     assert again.store.get(b"changed") == b"late"
+
+
+def test_the_logged_evictions_of_a_full_node_displace_no_keys_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = written(turns=0)
+    for number in range(6000):
+        node.store.put(b"%d" % number, bytes(100))
+        node.store.delete(b"%d" % (number - 1000))
+        if not number % 500:
+            node.settle()
+    node.settle()
+    limit = node.store.table.used_bytes + 300_000
+    monkeypatch.setattr("tests.persistence.stores.nodes.Keyspace", lambda **options: Keyspace(maxmemory=limit, **options))
+    again = node.again(*LOG, disk=copied(node.disk))
+    assert (again.store.count, again.keyspace.used_bytes() <= limit) == (node.store.count, True)
+    assert (again.store.tombstone(b"4999") > 0, again.store.tombstone(b"0"), again.store.tombstones_lost) == (True, 0, 0)
