@@ -539,7 +539,7 @@ class QuorumStores(Sink):
         lacking = [
             nodes for nodes in {order[:count] for order in view.table.orders for count in counts} if not is_majority(reached, nodes)
         ]
-        return not lacking, any(self.own_id in nodes and is_majority(up, nodes) for nodes in lacking)
+        return not lacking, any(self.own_id in nodes and is_majority(up - {self.own_id}, nodes) for nodes in lacking)
 
     def _update_tombstone_collection(self, now: float) -> None:
         """Collect tombstones only while all nodes are up. A returning node could otherwise resurrect a deleted record."""

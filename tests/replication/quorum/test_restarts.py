@@ -142,3 +142,14 @@ def test_node_is_unfit_as_primary_until_it_reaches_a_majority_again(cluster: Quo
     cluster.net.heal()
     cluster.net.until(node.quorum.can_reach_majority, 30)
     cluster.served()
+
+
+@pytest.mark.medium
+def test_node_stays_fit_if_the_others_have_no_majority_without_it(cluster: QuorumGroup) -> None:
+    node, dead, _ = cluster.nodes
+    dead.kill()
+    cluster.net.until(lambda: not node.cluster_state.members[dead.id].is_alive, 30)
+    cluster.cut(node)
+    cluster.net.until(lambda: not node.quorum.has_majorities, 30)
+    cluster.net.run(5)
+    assert node.quorum.can_reach_majority()
