@@ -167,7 +167,8 @@ def _must_catch_up(state: ControlState, member: Member) -> bool:
     It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21). An older release reports that
     it is in sync even while it is down, which would set the mark again.
     """
-    was_replaced = not member.is_alive and any(each.may_be_primary for each in state.members.values())
+    has_successor = any(each.may_be_primary or each.synced_until > member.synced_until for each in state.members.values())
+    was_replaced = not member.is_alive and has_successor
     # A member that has lost its slots after `raft.out_after` still has their old copies.
     has_data = state.in_ring(member.node_id) or bool(member.synced_until) or member.node_id in state.failovers
     return was_replaced and member.is_in_sync and has_data and bool(member.capabilities & UNITS)
