@@ -171,7 +171,7 @@ class Replication:
             clock=clock,
             wall=wall,
             rate=settings.rebalance_rate,
-            awaited=self._awaited,
+            awaited=lambda store: self.groups.incomparable(store),
             holds_back=self.recorded_failovers.holds_back,
             is_unattached=lambda: self.copies.is_unattached(),
             relays_merges=lambda: self.copies.is_enabled,

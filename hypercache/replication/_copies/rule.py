@@ -72,6 +72,8 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         """Return True if this copy needs another one's writes before it serves. ``known`` are all copies that it can reach."""
         if self.role is Role.FOLLOWER:
             return self.accepts_writes_of(other)
+        if self.role is Role.PRIMARY:
+            return not self.replaces(other)
         return not any(each.replaces(other) for each in (self, *known) if each.role is not Role.PRIMARY)
 
     # Events

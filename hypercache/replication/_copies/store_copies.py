@@ -176,9 +176,9 @@ class StoreCopies:
             self.update(some & self.table.where(partial(Copy.accepts_writes_of, other=other)), Copy.detached)
 
     def not_awaited(self, theirs: SlotCopies, others: Sequence[SlotCopies], slots: int) -> int:
-        """Return those of some slots that this node can begin to serve without a member. ``others`` are the reachable copies."""
+        """Return those of some slots that this node can serve without a member. ``others`` are the reachable copies."""
         found = slots & ~self.placement.owned
-        for own, own_slots in self.table.among(slots & self.unserved):
+        for own, own_slots in self.table.among(slots & self.placement.owned):
             for other, some in theirs.among(own_slots):
                 for third, shared in ((own, some), *(each for table in others for each in table.among(some))):
                     found |= 0 if own.awaits(other, (third,)) else shared

@@ -163,6 +163,16 @@ class SyncGroups:
             return next((each for each in waits if each is not None), None)
         return group.handover.waiting
 
+    def is_in_doubt(self, name: str) -> bool:
+        """Return whether a store waits because this node may have been replaced. A wait for a fence leaves no such doubt."""
+        group = self.of(name)
+        return group.handover.holding and (self.holding or (self._holding_unsharded and group.ring.view.exclusive))
+
+    def incomparable(self, name: str) -> int:
+        """Return the slots of a store that members cannot catch up on here yet, as a bit set."""
+        handover = self.of(name).handover
+        return int.from_bytes(handover.waiting or b"") if handover.awaited or self.is_in_doubt(name) else 0
+
     def has_received(self, name: str, node_id: int, position: int) -> bool | None:
         """Like `Failover.has_received`. A member that steps down may still send its changes during the handover of a store."""
         has_them = self._failover.has_received(node_id, position)

@@ -203,7 +203,9 @@ class Handover:
     def _reclaim(self) -> set[int]:
         """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
-        linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
+        # A node that is catching up offers its writes, and may take seconds to respond.
+        candidates = view.live if self._requests_lag() and len(view.table.members) > 2 else view.live | view.syncing
+        linked = {node for node in candidates if node != view.own_id and link_to(node) is not None}
         reclaimed = view.by_first_of(int.from_bytes(view.owned) & ~self.awaited, linked)
         for source, slots in reclaimed.items():
             self._by_source[source] = self._by_source.get(source, 0) | slots

@@ -159,9 +159,11 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
         second.keyspace.stores["default"].apply_put(key, record.value, 0, record.stamp)
         second.sharding.replication.inbound.by_node[bank.first].torn = True
     bank.kill(bank.first)
-    bank.wait(lambda: is_replaceable(bank))
-    began = bank.world.clock.seconds()
-    assert bank.successor() == bank.third
+    # Otherwise it would catch up, and take an unsharded store back, before the fence has ended.
+    with patch.object(second.sharding.replication.copies, "is_complete", lambda: False):
+        bank.wait(lambda: is_replaceable(bank))
+        began = bank.world.clock.seconds()
+        assert bank.successor() == bank.third
     assert bank.world.clock.seconds() - began < (1.0 if cause == "full" else 0.2)
     assert bank.balances(bank.third) == [90, 110, 100]
     second.keyspace.maxmemory = 0
