@@ -213,6 +213,44 @@ def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() 
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_evicted", [False, True])
+@pytest.mark.parametrize("value", [None, b"new"])
+def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value: bytes | None, is_evicted: bool, restarts: bool) -> None:
+    cluster, old = with_confirmed(b"k")
+    others = cut_off(cluster, old)
+    wait_until_down(cluster, old)
+    assert cluster.ask(others[0], *(("SET", "k", value) if value else ("DEL", "k")))
+    cluster.run(3.0)
+    assert cluster.ask(old, "EXPIRE", "k", 1000) == 1
+    for number in others if is_evicted else ():
+        store = cluster.node(number).keyspace.stores["default"]
+        store.forget_keys([b"k"], store.stamp)
+    if restarts:
+        cluster.kill(old, durable=True)
+        cluster.start(old)
+    recover(cluster)
+    assert (cluster.stored(b"k"), cluster.ask(old, "GET", "k")) == (value, value)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("options", [(), ("EX", 1000)])
+def test_queued_plain_keys_return_after_a_restart_while_the_tier_is_away(options: tuple[Any, ...]) -> None:
+    cluster, old = with_confirmed(b"k")
+    keys = [b"k", cluster.key_of(old)]
+    cut_off(cluster, old)
+    assert {cluster.ask(old, "SET", key, "queued", *options) for key in keys} == {b"OK"}
+    wait_until_down(cluster, old)
+    cluster.kill(old, durable=True)
+    cluster.heal()
+    cluster.partition(list(cluster.world.hosts), [cluster.storage.number])
+    cluster.start(old)
+    cluster.wait(lambda: cluster.state.members[old].may_be_primary)
+    recover(cluster)
+    assert [cluster.stored(key) for key in keys] == cluster.ask(old, "MGET", *keys) == [b"queued"] * 2
+
+
+@pytest.mark.medium
 def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
     key = b"{t}k"
     cluster, old = with_confirmed(key)

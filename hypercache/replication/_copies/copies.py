@@ -127,18 +127,13 @@ class Copies:
         return max(self._level, state.feature_level) >= ONE_WAY_LEVEL and has_majority_side(state)
 
     def is_one_way(self, store: Store) -> bool:
-        """Return whether `replaces_one_way` applies to a store. With a storage tier, a key that the primary lacks may exist."""
-        return store.backing is None and self.drops_stale_data(store)
-
-    def drops_stale_data(self, store: Store) -> bool:
-        """Like `is_one_way`, but also with a storage tier. Such a copy drops its floor, and the keys that it has not queued."""
+        """Return whether `replaces_one_way` applies to a store."""
         return store.level == ASYNC and not merges_all_writes(store) and self.replaces_one_way
 
-    def replaced_by(self, node_id: int, store: Store, *, with_tier: bool = False) -> int:
+    def replaced_by(self, node_id: int, store: Store) -> int:
         """Return the slots of a store in which this node must drop what a member lacks, because that is their primary."""
         report, committed = self.reports.by_node.get(node_id), self._ring.committed
-        applies = self.drops_stale_data if with_tier else self.is_one_way
-        if self.is_settled or report is None or self._ring.view is not committed or not applies(store):
+        if self.is_settled or report is None or self._ring.view is not committed or not self.is_one_way(store):
             return 0
         return self.of(store.name).replaced_by(node_id, report.copies.of(store.name))
 
@@ -417,7 +412,7 @@ class Copies:
                     self._log_unclean(name, each, branches)
                     each.adopt(branches)
                 self._check_old_primaries(name, each)
-                self._excuse(name)
+            self._excuse(name)
         for name, each in self.stores.items():
             awaited = self._groups.of(name).handover.awaited
             slots = 0 if awaited and each.placement.view.unsharded else without(each.unserved, awaited)

@@ -181,8 +181,8 @@ class CopyGate:
     # Offers
 
     def merges_keys_of(self, store: Store) -> bool:
-        """Return True if both sides of a partition may write a store's independent keys."""
-        return self._merges_partitions and not self._copies.of(store.name).placement.view.exclusive
+        """Return True if a store's independent keys survive a failover: both sides may write them, or they are queued on disk."""
+        return (self._merges_partitions or store.backing is not None) and not self._copies.of(store.name).placement.view.exclusive
 
     def trusts(self, node_id: int) -> bool:
         """Return True if a member has not reported that it has copies which may be replaced."""
@@ -260,7 +260,7 @@ class CopyGate:
         verdict, unheld = Verdict.ACCEPT, Verdict.ACCEPT if is_swap else Verdict.REFUSE
         if report is not None:
             verdict = self._verdict(node_id, report, name, slot, is_own_write=True, unheld=unheld)
-        if verdict is Verdict.DISCARD and view.unsharded and self._copies.drops_stale_data(store):
+        if verdict is Verdict.DISCARD and view.unsharded and self._copies.is_one_way(store):
             return False
         serves = self.serves(name, slot)
         is_planned = view.unsharded and node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
@@ -285,7 +285,7 @@ class CopyGate:
         is_sharded = not self._copies.of(store.name).placement.view.unsharded
         return (
             is_sharded
-            or (store.backing is not None and not self._copies.drops_stale_data(store))
+            or (store.backing is not None and not self._copies.is_one_way(store))
             or not has_majority_side(self._state())
             or self._merges_if_independent(report, store, b"")
         )
@@ -371,7 +371,7 @@ class CopyGate:
     def serves(self, name: str, slot: int) -> bool:
         """Return True if this node is a slot's primary, and has no reason to doubt that."""
         self._keyspace.before_advance()
-        is_certain = self._ring.view is self._ring.committed and not self._groups.of(name).handover.holding
+        is_certain = self._ring.view is self._ring.committed and not self._groups.is_in_doubt(name)
         return is_certain and self._is_primary(name, slot)
 
     def _log_merge(self, node_id: int, name: str, keys: list[bytes]) -> None:

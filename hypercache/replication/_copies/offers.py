@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.changes.stamps import joined
+from twisted.internet.defer import Deferred
+
+from hypercache.changes.stamps import joined, origin_of
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.slots import slot_of
 from hypercache.wire import ErrorCode
@@ -41,8 +43,18 @@ class OfferHandler:
         self._dropped = dropped
         self._is_skewed = is_skewed
 
-    def handle(self, context: PeerContext, offer: Offer) -> Message:
+    def handle(self, context: PeerContext, offer: Offer) -> Message | Deferred[Message]:
         """Apply the floor and the deadlines that count, and respond with the writes that the member must send."""
+        store = self._keyspace.stores.get(offer.store)
+        keys = [each.key for each in offer.writes]
+        if store is None or store.backing is None or not all(self._gate.serves(store.name, slot_of(key)) for key in keys):
+            return self._decide(context, offer)
+        # If the storage tier is away, the memory decides. The member could not get in sync otherwise.
+        loaded: Deferred[bool] = Deferred()
+        store.backing.load(keys, loaded.callback)
+        return loaded.addCallback(lambda _: self._decide(context, offer))
+
+    def _decide(self, context: PeerContext, offer: Offer) -> Message:
         gate, name, floor = self._gate, offer.store, int.from_bytes(offer.floor)
         store = None if name in self._keyspace.undefined else self._keyspace.by_name(name, create=True)
         if store is None or not self._dropped.accepts(context.link, (name,)):
@@ -87,6 +99,9 @@ def _takes_value(write: OfferedWrite, store: Store) -> bool:
     stamp = joined(write.value_hlc, write.origin)
     if not write.value_hlc or not store.is_later(write.key, stamp):
         return False
+    if store.backing is not None:
+        # A blind write may have kept an old value, so it replaces only the versions of its own node.
+        return not write.is_blind or origin_of(store.last_stamp(write.key)) in (0, write.origin)
     if store.contains(write.key):
         return not write.is_blind
     # The key may have been deleted after that write. A miss is always right in a store that evicts, and an old value is not.

@@ -21,7 +21,7 @@ from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.replication.sync.diff import keys_of, known_records, slot_pull
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
+from hypercache.slots import ALL_SLOTS, flags_of, slot_of
 from hypercache.wire import Extension, Message, More, Status
 from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
 
@@ -129,7 +129,11 @@ class Replacement:
         writes, discarded = [], 0
         for key, stamp in stamps.items():
             copy = copies.table.at(slot_of(key))
-            if self._own_writes.includes(store, stamp) and not copies.placement.view.exclusive and key in independent:
+            if store.backing is not None and not store.is_queued(key):
+                continue
+            # The queue also has the writes of an earlier boot.
+            is_own = store.backing is not None or self._own_writes.includes(store, stamp)
+            if is_own and not copies.placement.view.exclusive and key in independent:
                 writes.append(self._offer_of(store, key, copy))
             elif not copy.is_attached and (not self._has_settled or self._own_writes.is_recent(store, stamp)):
                 discarded += 1
@@ -139,7 +143,13 @@ class Replacement:
         stamp = store.last_stamp(key)
         was_complete = self._has_settled and stamp <= self._first_drops.get(store.name, math.inf)
         value_hlc, _ = halves(self._own_writes.value_stamp(store, key))
-        return OfferedWrite(copy.is_incomplete and not was_complete, value_hlc, *halves(stamp), store.table.deadline(key) or 0, key)
+        deadline = store.table.deadline(key) or 0
+        if store.backing is None:
+            is_blind = copy.is_incomplete and not was_complete
+        else:
+            # The queue does not show whether an earlier boot has only changed the deadline.
+            is_blind = bool(deadline) and not self._own_writes.is_recent(store, stamp)
+        return OfferedWrite(is_blind, value_hlc, *halves(stamp), deadline, key)
 
     async def _send(self, node_id: int, store: Store, keys: list[bytes]) -> None:
         sent: Deferred[bool] = Deferred()
@@ -202,17 +212,6 @@ class Replacement:
                 job.pull_again(store.name, slots)
             self._copies.update(store.name, slots, Copy.half_replaced)
 
-    def drop_unqueued(self, node_id: int, name: str, keys: list[bytes]) -> list[bytes]:
-        """See `Replacer`. The primary would have to load each from the tier, and could evict it again before the next attempt."""
-        store = self._keyspace.stores[name]
-        if store.backing is None or self._changes.script_suspended():
-            return keys
-        is_replaced = self._copies.replaced_by(node_id, store, with_tier=True).to_bytes(SLOTS)
-        dropped = dict.fromkeys(key for key in keys if is_replaced[slot_of(key)] and not store.is_queued(key))
-        if dropped:
-            self._changes.forget_keys(store, dropped)
-        return [key for key in keys if key not in dropped]
-
     # Floors
 
     def check_floors(self, node_id: int) -> bool:
@@ -223,7 +222,7 @@ class Replacement:
             if store.floor <= store.creation_floor or check in self._confirmed_floors:
                 continue
             is_unsharded = self._copies.of(store.name).placement.view.unsharded
-            if is_unsharded and self._copies.replaced_by(node_id, store, with_tier=True) & flags_of((0,)):
+            if is_unsharded and self._copies.replaced_by(node_id, store) & flags_of((0,)):
                 is_waiting = True
                 if check not in self._floor_checks:
                     self._floor_checks.add(check)
@@ -237,7 +236,7 @@ class Replacement:
         if floor >= offered:
             self._confirmed_floors.add((node_id, store.name))
         elif offered == store.floor:
-            self._require_replaced(node_id, store, flags_of((0,)), with_tier=True)
+            self._require_replaced(node_id, store, flags_of((0,)))
             self._first_drops.setdefault(store.name, store.stamp)
             self._changes.reset(store, floor)
             for job in self._jobs_of(store):
@@ -274,9 +273,9 @@ class Replacement:
     def _jobs_of(self, store: Store) -> list[SyncJob]:
         return [job for jobs in self._anti_entropy.jobs.values() for job in jobs if store.name in job.stores]
 
-    def _require_replaced(self, node_id: int, store: Store, slots: int, *, with_tier: bool = False) -> None:
+    def _require_replaced(self, node_id: int, store: Store, slots: int) -> None:
         is_current = self._keyspace.stores.get(store.name) is store and not self._changes.script_suspended()
-        if not is_current or slots & ~self._copies.replaced_by(node_id, store, with_tier=with_tier):
+        if not is_current or slots & ~self._copies.replaced_by(node_id, store):
             raise _InterruptedError("the copies have changed")
 
     async def _request(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:

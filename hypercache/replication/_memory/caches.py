@@ -65,7 +65,8 @@ class FullCaches:
                 self._own_writes.keep_deletions(store)
             elif may_merge and store.latest_lost_tombstone and self._has_diverged(store):
                 self._prepare_merge(store)
-            is_full = (is_node_full or self._is_full(store.name, store)) and self._copies.is_one_way(store)
+            is_cache = store.backing is None and self._copies.is_one_way(store)
+            is_full = is_cache and (is_node_full or self._is_full(store.name, store))
             if is_full or store.is_full_cache:
                 may_offer = standing is _Standing.UNCERTAIN and (store.owned is None or 1 in store.owned)
                 store.set_full(is_full=is_full and not may_offer)

@@ -66,9 +66,6 @@ class Replacer(Protocol):
         With ``at_once``, it drops them instead of waiting for the member's versions.
         """
 
-    def drop_unqueued(self, node_id: int, name: str, keys: list[bytes]) -> list[bytes]:
-        """Drop those keys of a store with a storage tier that such a primary need not overwrite, and return the others."""
-
     def check_floors(self, node_id: int) -> bool:
         """Offer a member the floors of its unsharded stores, and return True while it has yet to decide on one."""
 
@@ -410,8 +407,6 @@ class SyncJob:
         held = anti_entropy.held_by(self.node_id, name, slots)
         self.has_skipped |= len(held) < len(slots)
         keys = anti_entropy.keys_of(name, held, wanted)
-        if keys and anti_entropy.replacer is not None:
-            keys = anti_entropy.replacer.drop_unqueued(self.node_id, name, keys)
 
         def sent(count: int, complete: bool) -> None:
             anti_entropy.records += count

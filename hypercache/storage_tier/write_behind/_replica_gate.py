@@ -68,7 +68,7 @@ class ReplicaGate:
 
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
-        return self._ring.committed.of(store.name).unsharded and self._copies.drops_stale_data(store)
+        return self._ring.committed.of(store.name).unsharded and self._copies.is_one_way(store)
 
     def vouches_for_floor(self, store: Store) -> bool:
         """Return False if a failover could discard a store's floor without this node, which is not its origin and no replica."""

@@ -338,12 +338,16 @@ class WriteBehind(Sink):
         """Remove the held changes of dropped keys, or all of a store whose flush is discarded. The primary queues what counts."""
         if self._release is None:
             return
-        for buffer in (self._buffered, self._deltas) if keys is None else ():
-            for name in [name for name in buffer if name[0] == store.name and name not in self._in_transit]:
+        names = {(store.name, key, False) for key in keys or ()}
+        for buffer in (self._buffered, self._deltas):
+            found = {name for name in buffer if name[0] == store.name} if keys is None else names & buffer.keys()
+            for name in found - self._in_transit:
                 del buffer[name]
                 self._large_values.forget(name)
         for name in self._release.find_dropped(store.name, keys):
             self._discard(name)
+        # A released change stays queued, and must not make its missing key count as deleted.
+        self._in_transit.update(names & self.pending.keys())
 
     def add(self, record: StoredRecord) -> None:
         """Queue a record that the tier lacks, unless a change of that key is already pending."""

@@ -531,3 +531,51 @@ def test_no_node_takes_over_from_a_silent_primary_that_is_in_sync(monkeypatch, i
     assert cluster.serving() == []
     cluster.heal()
     cluster.wait(lambda: cluster.serving() == [second], 8)
+
+
+def test_a_node_catches_up_while_its_primary_waits_for_a_fence():
+    bank = Bank("off")
+    with patch.object(Reconciler, "_fence_confirmation", lambda _: None):
+        bank.pause(bank.first)
+        bank.wait(lambda: bank.state.members[bank.first].unfenced_since)
+        bank.run(0.5)
+        bank.kill(bank.third)
+        bank.start(bank.third)
+        await_in_sync(bank, bank.third)
+        assert bank.node(bank.second).sharding.replication.groups.waiting_of("default") is not None
+
+
+def test_a_stalled_primary_does_not_wait_for_a_node_that_is_catching_up():
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    key, groups = cluster.key_of(1), cluster.node(1).sharding.replication.groups
+    with patch.object(Copies, "is_complete", lambda _: False):
+        cluster.kill(2)
+        cluster.start(2)
+        cluster.run(3.0)
+        cluster.pause(2)
+        groups.hold()
+        groups.release(reclaim=True)
+        assert list(groups.sharded.handover.by_source()) == [3]
+        replies = cluster.send(1, "SET", key, "v")
+        cluster.run(0.1)
+        assert replies == [b"OK"]
+
+
+def test_an_elected_primary_does_not_wait_for_a_copy_that_it_replaces():
+    bank = Bank("on")
+    cut_off(bank, bank.first)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+    bank.run(3.0)
+    with patch.object(Copies, "is_complete", lambda _: False):
+        bank.kill(bank.second, bank.third, durable=True)
+        bank.start(bank.second, bank.third)
+        bank.run(10.0)
+        groups = bank.node(bank.first).sharding.replication.groups
+        groups.stop()
+        bank.heal()
+        bank.wait(lambda: bank.state.members[bank.first].is_alive)
+        groups.start()
+        bank.run(8.0)
+    await_balances(bank, [100, 100, 100])
+    assert stat(bank, "hypercache_slots_taken_unheard") == 0
