@@ -25,8 +25,8 @@ from .subprocesses import run_module
 def test_seeds_combine_each_fault_with_each_workload_and_level() -> None:
     scenarios = [swarm_scenario_of(seed, SWARM_SECONDS) for seed in range(3000)]
     pairs = [(step.kind, store) for each in scenarios for step in each.steps for store in each.stores]
-    # A storage tier refuses SWAPDB.
-    possible = set(product(FAULTS, WORKLOADS)) - {("StorageFailure", "Swaps")}
+    # A storage tier refuses SWAPDB and indexes.
+    possible = set(product(FAULTS, WORKLOADS)) - {("StorageFailure", "Swaps"), ("StorageFailure", "Documents")}
     assert {(kind, name) for kind, store in pairs for name in store.workloads} == possible
     assert {(kind, store.level) for kind, store in pairs} == set(product(FAULTS, Level))
     assert {(step.aim, each.memory) for each in scenarios for step in each.steps if step.aim} == set(product(Transition, Memory))

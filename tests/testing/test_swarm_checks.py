@@ -74,6 +74,15 @@ EXCUSES = {
     "a cut while another node recovers": ([(5, 9, "dead", {2}), CUT_OFF], 11, 3, 1, None),
     "a cut while both others recover": ([(5, 9, "dead", {2, 3}), CUT_OFF], 11, 3, 1, Reason.NONE_IN_SYNC),
     "all links fail": ([(10, 20, "cut", ALL_LINKS)], 9.9, 1, 1, None),
+    "a cut and a kill": ([CUT_OFF, (12, 20, "dead", {2})], 9.9, 1, 1, None),
+    "all links fail, and a node": ([(10, 20, "cut", ALL_LINKS), (20, 30, "dead", {1})], 9.9, 1, 1, None),
+    "all links fail, a node, and another one during the failover": (
+        [(10, 20, "cut", ALL_LINKS), (20, 30, "dead", {1}), (22, 30, "paused", {2})],
+        9.9,
+        1,
+        1,
+        Reason.NONE_IN_SYNC,
+    ),
     "not synced before all nodes fail": ([ALL_DEAD], 9, 1, 2, Reason.NONE_IN_SYNC),
     "synced before all nodes fail": ([ALL_DEAD], 5, 1, 0, None),
 }

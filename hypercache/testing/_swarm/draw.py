@@ -14,7 +14,7 @@ from hypercache.testing._swarm.faults.operator import Action
 from hypercache.testing._swarm.faults.transitions import Transition
 from hypercache.testing._swarm.load import WORKLOADS
 from hypercache.testing._swarm.scenario import Memory, Step, StoreSpec, SwarmScenario
-from hypercache.testing._swarm.workloads.registers import SWAPPED_STORES, Flushes, Swaps
+from hypercache.testing._swarm.workloads.registers import SWAPPED_STORES, Documents, Flushes, Swaps
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -59,6 +59,7 @@ def _cluster(rng: random.Random) -> SwarmScenario:
         out_after=3 if rng.random() < 0.3 else 0,
         skew=rng.choice((0.0, 0.0, 0.05, 0.5)),
         has_small_node=rng.random() < 0.3 and memory is Memory.EVICTING,
+        has_index=rng.random() < 0.2 and persistence != "storage",
     )
 
 
@@ -67,7 +68,8 @@ def _replicas(rng: random.Random) -> int:
 
 
 def _stores(rng: random.Random, scenario: SwarmScenario) -> Iterator[StoreSpec]:
-    yield _async_store(rng, StoreSpec(DEFAULT_STORE, replicas=scenario.replicas))
+    default = _async_store(rng, StoreSpec(DEFAULT_STORE, replicas=scenario.replicas))
+    yield replace(default, workloads=(*default.workloads, Documents.__name__)) if scenario.has_index else default
     if rng.random() < 0.6:
         # Neither a tier nor a standby takes version vectors.
         has_resolver = rng.random() < 0.15 and not (scenario.has_tier or scenario.has_standby)
@@ -91,6 +93,7 @@ def _async_store(rng: random.Random, store: StoreSpec) -> StoreSpec:
 def _with_workloads(rng: random.Random, store: StoreSpec) -> StoreSpec:
     # A resolver merges key by key, so it keeps no transaction whole.
     kinds = [each for each in WORKLOADS.values() if not (each.needs_own_store or (each.has_transactions and store.has_resolver))]
+    kinds.remove(Documents)
     return replace(store, workloads=tuple(each.__name__ for each in rng.sample(kinds, rng.randint(1, 3))))
 
 

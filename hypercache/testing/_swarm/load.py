@@ -15,7 +15,7 @@ from hypercache.testing._swarm.scenario import MAXMEMORY_BYTES, Memory
 from hypercache.testing._swarm.workloads.base import Workload
 from hypercache.testing._swarm.workloads.counters import Counter
 from hypercache.testing._swarm.workloads.lists import Appends, Queue, Transfers
-from hypercache.testing._swarm.workloads.registers import Expiring, Flushes, Register, Renames, Sessions, Swaps
+from hypercache.testing._swarm.workloads.registers import Documents, Expiring, Flushes, Register, Renames, Sessions, Swaps
 
 if TYPE_CHECKING:
     from hypercache.testing._swarm.checks.losses import Losses
@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.world import World
 
 WORKLOADS: Final[dict[str, type[Workload]]] = {
-    each.__name__: each for each in (Counter, Appends, Queue, Transfers, Register, Sessions, Expiring, Renames, Flushes, Swaps)
+    each.__name__: each
+    for each in (Counter, Appends, Queue, Transfers, Register, Sessions, Expiring, Renames, Flushes, Swaps, Documents)
 }
 
 _INTERVAL_SECONDS: Final = 0.09

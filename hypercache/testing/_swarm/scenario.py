@@ -80,6 +80,7 @@ class SwarmScenario:
     has_small_node: bool = False  # whether node 2 has `SMALL_MAXMEMORY_BYTES`
     has_small_outbox: bool = False
     has_few_tombstones: bool = False
+    has_index: bool = False  # of the default store
     has_standby: bool = False
     is_held: bool = False  # whether the cluster starts at `HELD_LEVEL`
     out_after: int = 0  # ``raft.out_after``; 0 for a time longer than the run

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.testing._runner import Preset, collecting_afterwards, run_preset
 from hypercache.testing._swarm.checks.liveness import ClusterRecovers, FinalReads, MajorityServes
-from hypercache.testing._swarm.checks.safety import Elections, EqualCopies, Histories, MinorityFlushes
+from hypercache.testing._swarm.checks.safety import Elections, EqualCopies, Histories, Index, MinorityFlushes
 from hypercache.testing._swarm.draw import swarm_scenario_of
 from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.history import Violation
@@ -32,6 +32,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     ClusterRecovers,
     EqualCopies,
     FinalReads,
+    Index,
     MinorityFlushes,
     Histories,
     Elections,

@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
 from zope.interface import implementer
 
 from hypercache.cluster_state.state import Level
+from hypercache.config import PluginSettings
 from hypercache.interfaces import IConflictResolver
-from hypercache.plugin_loader import Plugins
+from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing._swarm.checks.losses import Losses
 from hypercache.testing._swarm.checks.timeline import Conditions, Timeline
 from hypercache.testing._swarm.load import Load
 from hypercache.testing._swarm.scenario import SMALL_MAXMEMORY_BYTES, Memory
-from hypercache.testing._swarm.workloads.registers import SWAPPED_STORES
+from hypercache.testing._swarm.workloads.registers import INDEX, SWAPPED_STORES
 from hypercache.testing.cluster._storage import add_storage_node
 from hypercache.testing.cluster._whole.world import WholeWorld
 from hypercache.testing.cluster.standby.pair import NAME, REMOTE, Pair
@@ -49,7 +51,8 @@ class Stage:
 
     def __init__(self, seed: int, scenario: SwarmScenario) -> None:
         size, settings = scenario.nodes, scenario.settings()
-        plugins = Plugins(resolvers={_LaterWrite.name: _LaterWrite()})
+        bundled = load_plugins(PluginSettings()) if scenario.has_index else Plugins()
+        plugins = replace(bundled, resolvers={_LaterWrite.name: _LaterWrite()})
         self.scenario = scenario
         self.world = world = WholeWorld(seed, [_VNODES_COUNT] * size, [0.0] * size, settings, plugins)
         for host in world.hosts.values():
@@ -93,6 +96,8 @@ class Stage:
         for store in scenario.stores:
             operator.require(world, *creation_of(store))
             self.load.add_store(store)
+        if scenario.has_index:
+            operator.require(world, "FT.CREATE", INDEX, "SCHEMA", "v", "NUMERIC")
         if scenario.has_standby:
             operator.require(world, REMOTE, "ADD", NAME, *(each.address for each in operator.standby.hosts.values()))
         operator.run(_START_SECONDS)

@@ -132,7 +132,8 @@ class Losses:
         """Return whether all replicas of a slot may have been out of sync at once."""
         if outage.lacks_majority and (outage.start < self.held_until or self.scenario.has_small_outbox):
             return True
-        return outage.behind_max >= store.replicas
+        may_step_down = outage.may_lose_successor and self.scenario.on_partition == "serve"
+        return outage.behind_max + may_step_down >= store.replicas
 
     def may_elect(self, store: StoreSpec, time: float) -> bool:
         """Return whether a slot may lack a replica in sync at some time."""

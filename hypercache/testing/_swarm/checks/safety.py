@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.testing._swarm.checks.base import Check
 from hypercache.testing._swarm.history import Violation
+from hypercache.testing._swarm.workloads.registers import INDEX, Documents
 from hypercache.testing.cluster.standby.contents import difference
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ class EqualCopies(Check):
             return
         stores = [each.store for each in stage.load.groups if each.store.is_async]
         may_be_held = any(stage.losses.has_none_in_sync(store, each) for store in stores for each in stage.timeline.outages)
+        # Below feature level 6, RECOVER of any store counts as such a loss.
+        may_be_held |= any(time < stage.losses.held_until for time in stage.losses.recovered_at.values())
         if reason := self._wait(lambda: difference(world, world)):
             yield Violation("the replicas differ", reason)
         elif stage.scenario.has_standby and not may_be_held and (reason := self._wait(lambda: difference(*stage.operator.worlds))):
@@ -37,6 +40,23 @@ class Histories(Check):
         """Yield the first violation of each group of keys."""
         for group in self._stage.load.groups:
             yield from islice(group.violations(), 1)
+
+
+class Index(Check):
+    """The index has the documents of the final reads, with their values, and no others."""
+
+    def run(self) -> Iterator[Violation]:
+        """Search for all values, and for the current ones."""
+        stage = self._stage
+        # FLUSHALL drops it.
+        if not stage.scenario.has_index or stage.losses.flushes:
+            return
+        reads = {each.key.encode(): each.reads[-1] for each in stage.load.groups if isinstance(each, Documents) and each.writes}
+        values = {key: int(read.reply[0]) for key, read in reads.items() if read.is_acknowledged and read.reply[0]}
+        for query in ("@v:[0 +inf]", "|".join(f"(@v:[{each} {each}])" for each in (0, *values.values()))):
+            reply = stage.operator.ask(stage.world, "FT.SEARCH", INDEX, query, "NOCONTENT", "LIMIT", 0, len(reads))
+            if not isinstance(reply, list) or (reply[0], set(reply[1:])) != (len(values), values.keys()):
+                yield Violation("the index differs", f"{query} finds {reply}, but the documents are {values}")
 
 
 class MinorityFlushes(Check):

@@ -72,6 +72,8 @@ class Outage:
     has_restart: bool = False
     has_partition: bool = False  # a pause counts, because the node returns with its data
     lacks_majority: bool = False  # at some time
+    # A partition without a majority, a failover and another failure came in a row. A node with a branch steps down in the failover.
+    may_lose_successor: bool = False
     behind_max: int = 0  # the most nodes that were behind at once
 
 
@@ -84,6 +86,7 @@ class Timeline:
         self.full_until = -inf  # before this time, memory is full and nothing is evicted
         self._recovered_at: dict[int, float] = {}
         self._outage_ends_at = -inf
+        self._branches_until = -inf  # the same as `_recovered_at`, for a partition without a majority
 
     @property
     def current(self) -> Outage | None:
@@ -107,6 +110,8 @@ class Timeline:
             self.moments.append(moment)
             if time < self._outage_ends_at:
                 self._extend_outage(moment, has_majority=has_majority)
+        if conditions.cut and not has_majority:
+            self._branches_until = recovered_at
         if self.current is not None and time >= self._outage_ends_at:
             self.current.end = time
 
@@ -123,6 +128,10 @@ class Timeline:
         if self.current is None:
             self.outages.append(Outage(moment.time))
         outage, conditions = self.outages[-1], moment.conditions
+        if outage.moments and moment.time < self._branches_until:
+            before = outage.moments[-1]
+            was_failing_over = bool(before.behind) and before.separated == before.failed
+            outage.may_lose_successor |= was_failing_over and not moment.failed <= before.behind
         outage.moments.append(moment)
         outage.has_restart |= bool(conditions.dead or conditions.stopped)
         outage.has_partition |= bool(conditions.cut or conditions.paused)

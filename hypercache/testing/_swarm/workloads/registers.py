@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from hypercache.testing._swarm.history import Command, Violation
 
 SWAPPED_STORES: Final = ("db1", "db2")
+INDEX: Final = "documents"
 
 _LONG_TTL_SECONDS: Final = 10_000
 _SHORT_TTL_SECONDS: Final = 1
@@ -110,6 +111,21 @@ class Sessions(Register):
         if kind == "set":
             return Request(kind, [("SET", self.key, value, "EX", _LONG_TTL_SECONDS)], value, bytes)
         return Request(kind, [("DEL", self.key) if kind == "delete" else ("EXPIRE", self.key, _LONG_TTL_SECONDS)], reply_type=int)
+
+
+class Documents(Sessions):
+    """The same with hashes, which `INDEX` covers."""
+
+    def write(self, value: int) -> Request:
+        """Fill, prolong or invalidate the entry."""
+        request = super().write(value)
+        if request.kind != "set":
+            return request
+        return Request("set", transaction(("HSET", self.key, "v", value), ("EXPIRE", self.key, _LONG_TTL_SECONDS)), value, list)
+
+    def read(self) -> Request:
+        """Read the field."""
+        return Request("read", [("HMGET", self.key, "v")], reply_type=list)
 
 
 class Expiring(Register):
