@@ -462,3 +462,23 @@ def test_a_partition_under_load_loses_no_write_that_wait_has_confirmed(seed: int
     lists = {key: cluster.ask(1, "LRANGE", key, 0, -1) for key in keys}
     assert len(confirmed) > 100
     assert [(key, value) for key, value in confirmed if value not in lists[key]] == []
+
+
+@pytest.mark.parametrize("has_non_member", [False, True])
+def test_a_follower_drops_a_key_that_its_primary_lacks_unless_a_non_member_may_have_written_it(has_non_member: bool) -> None:
+    cluster, primary = with_confirmed(b"k", "memory.maxmemory=100mb", "memory.policy=lru")
+    follower = cluster.node(primary % 3 + 1)
+    store, replication = follower.keyspace.stores["default"], follower.sharding.replication
+    replication.non_members.has_admitted = has_non_member
+    replication.anti_entropy.leftovers.drop(primary, store, [slot_of(b"k")], dict(store.slot_summary(slot_of(b"k"))))
+    assert store.contains(b"k") == has_non_member
+
+
+def test_a_dropped_key_whose_change_is_released_does_not_count_as_deleted() -> None:
+    cluster, primary = with_confirmed(b"k")
+    cluster.partition([primary], [cluster.storage.number])
+    assert cluster.ask(primary, "SET", "k", "new") == b"OK"
+    node, queue = cluster.node(primary), cluster.tier(primary).queue
+    cluster.wait(lambda: not queue.held)
+    node.sharding.replication.changes.forget_keys(node.keyspace.stores["default"], [b"k"])
+    assert (queue.is_pending("default", b"k"), queue.has_newer("default", b"k")) == (True, False)

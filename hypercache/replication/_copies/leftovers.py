@@ -67,6 +67,6 @@ class Leftovers:
         keys = [key for key in listed if store.table.stamp_of(key) == versions[xxh64_intdigest(key)]]
         if self._non_members.has_admitted:
             # A non-member's write may have reached only this node.
-            keys = [key for key in keys if store.may_evict(store.table.deadline(key) or 0)]
+            keys = [key for key in keys if store.backing is None and store.may_evict(store.table.deadline(key) or 0)]
         if keys:
             self._changes.forget_keys(store, keys)
