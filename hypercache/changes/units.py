@@ -34,7 +34,7 @@ class UnitHead(NamedTuple):
 
     position: int  # increases with each round of sending; units of one round have the same position at all replicas
     previous: int  # the position of the unit that this one builds on; 0 if it includes all changes that were not acknowledged
-    settled: int  # all replicas that are in sync have acknowledged their changes up to this position
+    settled: int  # all other replicas that are in sync have acknowledged their changes up to this position
     parts: int  # number of parts, which have the request numbers before the commit's
     begun: bytes = b""  # the forwarded requests whose writes it may have (`hypercache.replication.stream._begun_requests`)
 

@@ -175,6 +175,14 @@ class Copies:
         """Return the slots of a store whose copies here are branches."""
         return self.of(store).with_role(Role.BRANCH) if self.stores else 0
 
+    def copying(self, store: str) -> int:
+        """Return the detached slots of a store that this node, while it is in sync, receives for a plan."""
+        committed = self._ring.committed
+        if self.is_settled or committed.own_id not in committed.live:
+            return 0
+        copies = self.of(store)
+        return copies.with_role(Role.DETACHED) & copies.placement.held & ~copies.placement.view.has(copies.placement.count)
+
     def is_unattached(self) -> bool:
         """Return True if this node may have writes that the primaries would discard."""
         return any(each.unattached for each in self.stores.values())

@@ -36,3 +36,6 @@ ASSUMED_BASE_MIN_BYTES: Final = 512 << 10
 # link keeps its entry at least.
 BEGUN_MEMBERS_MAX_COUNT: Final = 128
 BEGUN_FORGET_SECONDS: Final = 3600.0
+
+# The keys that a replica lists between two units while it copies slots for a plan. With more, it is torn in all slots.
+COPIED_KEYS_MAX_COUNT: Final = 65_536

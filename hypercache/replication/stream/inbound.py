@@ -11,12 +11,12 @@ from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.listeners import Listeners
-from hypercache.replication.stream._limits import UNIT_BACKLOG_MAX_BYTES
+from hypercache.replication.stream._limits import COPIED_KEYS_MAX_COUNT, UNIT_BACKLOG_MAX_BYTES
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from hypercache.changes.units import UnitHead
     from hypercache.net.peers.protocol import PeerLink
@@ -60,6 +60,7 @@ class InboundStream:
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
         begun: as in the `UnitHead` of that unit.
+        copied: the stamps by store and key of the records since that unit, if all were for slots that a plan is copying here.
         screened: whether each unit must be checked (`hypercache.replication.sync._screening.Gate`).
         may_miss_drop: the same, because the member may not have applied the drop of a store.
     """
@@ -78,6 +79,7 @@ class InboundStream:
         "_torn",
         "begun",
         "boot",
+        "copied",
         "expected",
         "may_miss_drop",
         "position",
@@ -89,6 +91,7 @@ class InboundStream:
         self.position = self.expected = 0
         self.begun = b""
         self._torn = True
+        self.copied: dict[tuple[str, bytes], int] = {}
         self.screened = self.may_miss_drop = False
         self._records_request = (0, 0)  # boot and number of the last request of anti-entropy that was applied since the last unit
         self._streams = streams
@@ -106,9 +109,19 @@ class InboundStream:
 
     @torn.setter
     def torn(self, torn: bool) -> None:
+        self.copied = {}
         if torn != self._torn:
             self._torn = torn
             self._streams.torn_changes += 1
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether no copy that could be promoted is torn. The slots that this node is copying for a plan may be."""
+        return not self._torn or bool(self.copied)
+
+    def copies_attached(self) -> None:
+        """Record that detached copies have begun to follow the member."""
+        self.copied = {}
 
     @property
     def fast_position(self) -> int:
@@ -141,15 +154,19 @@ class InboundStream:
             return head.previous == self.expected and boot == self.boot
         return head.position > self.position or boot != self.boot
 
-    def applied_records(self, boot: int, number: int) -> None:
-        """Record that the records of anti-entropy with a request number were applied."""
+    def applied_records(self, boot: int, number: int, copied: Mapping[tuple[str, bytes], int] | None = None) -> None:
+        """Record that the records of anti-entropy with a request number were applied. ``copied`` is as the attribute."""
+        was_intact, earlier = self.is_intact, self.copied
         self.torn, self._records_request = True, max(self._records_request, (boot, number))
+        if copied and was_intact and len(earlier) < COPIED_KEYS_MAX_COUNT:
+            earlier.update(copied)
+            self.copied = earlier
 
     def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part], number: int = sys.maxsize) -> None:
         """Record that the unit with a request number was applied. By default, it is the latest request."""
         # The first unit after a failover no longer has the writes that it has discarded.
         first = head.position + (not self._first and boot == self.boot and bool(self.position))
-        if boot != self.boot or self.torn:
+        if boot != self.boot or not self.is_intact:
             # The backlog lacks the changes that arrived outside a unit.
             self.pop_backlog()
             self._since = head.position - 1 if self.torn else 0
@@ -165,7 +182,11 @@ class InboundStream:
             self._entries.append((head.position, message.store, data, is_batch, extension.stamp))
             self._entries_bytes += len(data) + _ENTRY_BYTES
         # Records may overtake a unit of several parts. They are then newer than it, and only the next unit matches them.
-        self.torn, self._records_request = self._records_request > (boot, number), (0, 0)
+        if self._records_request <= (boot, number):
+            self.torn = False
+        elif not self.copied:
+            self.torn = True
+        self._records_request = (0, 0)
         self.begun = head.begun
         self._advance(head.position, head.settled)
 
@@ -184,7 +205,8 @@ class InboundStream:
 
     def _advance(self, position: int, settled: int) -> None:
         self.position = self.expected = position
-        self._settled = settled
+        if settled > self._settled:
+            self._settled = settled
         entries, limit = self._entries, self._streams.backlog_bytes
         while entries and (entries[0][0] <= settled or self._entries_bytes > limit):
             dropped, _, data, _, _ = entries.popleft()
@@ -271,6 +293,11 @@ class InboundStreams:
         """Call `InboundStream.restart_range` for a member."""
         if (stream := self.by_node.get(node_id)) is not None:
             stream.restart_range()
+
+    def copies_attached(self, node_id: int) -> None:
+        """Call `InboundStream.copies_attached` for a member."""
+        if (stream := self.by_node.get(node_id)) is not None:
+            stream.copies_attached()
 
     def unsettled_keys(self, node_id: int) -> dict[str, set[bytes]]:
         """Return the keys of a member's units that another replica may lack, by store."""

@@ -575,15 +575,24 @@ class RingReplicator(Sink):
         position = self.position.last
         # Under load an older value is good enough: it only delays the trimming of the replicas' backlogs.
         if not (self._plans.by_store and position % _SETTLE_PERIOD):
-            live = self.ring.committed.live
-            lagging = [
-                feed.window.last_confirmed
-                for node_id, peer in self._peers.items()
-                if node_id in live and isinstance(feed := peer.feed, UnitFeed) and feed.supported and not feed.is_confirmed
-            ]
-            self._settled_position = max(self._settled_position, min(lagging, default=position))
+            self._settled_position = self._acknowledged(position)
         self.position.last = self.position.covering = position + 1
         return position + 1, self._settled_position
+
+    def _acknowledged(self, position: int, omitted: Feed | None = None) -> int:
+        """Return how far the members in sync have acknowledged their changes, up to a position."""
+        live = self.ring.committed.live
+        feeds = [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed is not omitted]
+        lagging = [
+            each.window.last_confirmed for each in feeds if isinstance(each, UnitFeed) and each.supported and not each.is_confirmed
+        ]
+        return max(self._settled_position, min([position, *lagging]))
+
+    def _positions_for(self, feed: Feed, positions: tuple[int, int] | None) -> tuple[int, int] | None:
+        """Adapt `next_round` to a member. One whose backlog begins now must know that no other lacks earlier changes."""
+        if positions is None or not (isinstance(feed, UnitFeed) and feed.may_be_torn):
+            return positions
+        return positions[0], self._acknowledged(positions[0] - 1, feed)
 
     def dropped(self, store: Store) -> None:
         """Note the members that have keys queued under an earlier ring (`Sink`)."""
@@ -710,7 +719,7 @@ class RingReplicator(Sink):
                     feed.retry_now(now_ms)
                 if positions is None and not is_suspended:
                     positions = self.next_round()
-                if peer.send(stores, now_ms, positions):
+                if peer.send(stores, now_ms, self._positions_for(feed, positions)):
                     self._poke_for(peer.node_id)
             elif feed.checks_keys and feed.is_in_sync:
                 feed.checks_keys = False

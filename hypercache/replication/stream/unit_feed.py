@@ -100,6 +100,11 @@ class UnitFeed(Feed):
         return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self.floors.queued)
 
     @property
+    def may_be_torn(self) -> bool:
+        """Whether the next unit may be the member's first, or its first after changes outside a unit."""
+        return self._wants_unit or not self.window.last_sent
+
+    @property
     def _last_with_changes(self) -> int:
         """Like `SendWindow.last_sent`, but without empty units. A member that lacks only those is not behind in a failover."""
         empty, before = self._last_empty

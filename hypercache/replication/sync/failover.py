@@ -74,6 +74,7 @@ class FailedNode(msgspec.Struct, eq=False):
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
     begun: bytes = b""  # as in the last unit
+    copied: dict[tuple[str, bytes], int] = {}  # `InboundStream.copied`. These records are dropped, so they cannot be supplied
     unanswered: set[int] = set()  # the replicas that were not sent this node's response yet
 
 
@@ -241,6 +242,9 @@ class Failover:
     def _begin(self, node_id: int, before: View) -> None:
         stream, after = self._inbound.by_node[node_id], self._committed
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog(), begun=stream.begun)
+        if stream.copied and not self._replicator.changes.script_suspended():
+            failed.torn, failed.copied = False, stream.copied
+            self._drop_copied(failed)
         self.failed[node_id] = failed
         self._stepped_down.pop(node_id, None)
         self._inbound.torn_changes += 1
@@ -299,6 +303,13 @@ class Failover:
             self._inbound.torn_changes += 1
             for callback in self.finished:
                 callback(failed.node_id, outcome is Outcome.IN_SYNC)
+
+    def _drop_copied(self, failed: FailedNode) -> None:
+        """Drop the records that may be stale writes. If the plan is abandoned, this node would send them to the new primary."""
+        for store in self._keyspace.stores.values():
+            keys = [key for (name, key), stamp in failed.copied.items() if name == store.name and store.last_stamp(key) == stamp]
+            if keys:
+                self._replicator.changes.forget_keys(store, keys)
 
     # Requesting
 
@@ -380,6 +391,8 @@ class Failover:
         feed = replicator.peers[peer].feed
         if peer not in failed.supplied:
             missing = self._held_by(peer, self._keys_after(failed.backlog, position))
+            if failed.copied and any((name, key) in failed.copied for name in missing for key in missing[name]):
+                return False
             keys = self._outside_branches(missing)
             # WAIT does not count a branch, so only the units before it may be confirmed.
             if keys != missing and position < self._branched_at.get(failed.node_id, failed.position):

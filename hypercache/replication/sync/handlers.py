@@ -10,6 +10,7 @@ from zope.interface import implementer
 from hypercache.changes.record_codec import TOMBSTONE, stamp_in
 from hypercache.interfaces import IMessageHandler
 from hypercache.replication.sync._screening import versions_of
+from hypercache.slots import flags_of, slot_of
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     DigestRequest,
@@ -68,8 +69,9 @@ def sync_handlers(
     stale_writes: Gate,
     inbound: InboundStreams,
     after_relay: Callable[[int, Callable[[], Any], Any], Any] = lambda node_id, respond, refusal: respond(),
+    copying: Callable[[str], int] = lambda store: 0,
 ) -> list[SyncHandler]:
-    """Return all sync handlers of a node. ``after_relay`` is `hypercache.replication._copies.relay.Relay.after_relay`."""
+    """Return all sync handlers of a node. ``after_relay`` is `Relay.after_relay`, and ``copying`` is `Copies.copying`."""
 
     def digests(context: PeerContext, message: DigestRequest) -> Any:
         if stale_writes.is_unannounced(context.link):
@@ -89,7 +91,10 @@ def sync_handlers(
             return False
         stream = inbound.of(link)
         if stream is not None and not _repeats_removals(anti_entropy.keyspace.stores.get(message.store), message):
-            stream.applied_records(link.boot, (extension and extension.exchange) or 0)
+            slots, copied = copying(message.store), None
+            if slots and not flags_of({slot_of(each.key) for each in message.records}) & ~slots:
+                copied = {(message.store, key): stamp for key, stamp in versions_of(message)}
+            stream.applied_records(link.boot, (extension and extension.exchange) or 0, copied)
             inbound.outside_unit(link.node_id)
         return True
 

@@ -16,6 +16,7 @@ from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.handover import Handover
+from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, slot_of, slots_in
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
@@ -579,3 +580,57 @@ def test_an_elected_primary_does_not_wait_for_a_copy_that_it_replaces():
         bank.run(8.0)
     await_balances(bank, [100, 100, 100])
     assert stat(bank, "hypercache_slots_taken_unheard") == 0
+
+
+@pytest.mark.medium
+def test_a_plan_waits_for_the_new_copies_of_a_store_with_fewer_replicas():
+    cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2", "raft.out_after=6")
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
+    cluster.run(3.0)
+    cluster.fill()
+    cluster.run(0.5)
+    keys_count = sum(cluster.counts()) // 2
+    cluster.kill(1)
+    cluster.run(3.0)
+    with patch.object(AntiEntropy, "_is_awaited", return_value=True):
+        cluster.run(8.0)
+        assert cluster.state.plan is not None
+    cluster.wait(lambda: cluster.state.plan is None, step=0.001)
+    assert cluster.counts() == [keys_count] * 2
+
+
+@pytest.mark.medium
+def test_a_replica_that_copies_other_slots_for_a_plan_is_promoted_without_an_election():
+    cluster = SimulatedCluster(4, "cluster.sharding=on")
+    cluster.ask(2, "MSET", *(each for number in range(1500) for each in (number, 1)))
+    cluster.run(0.5)
+    unclean, source = unclean_slots(cluster), cluster.node(2).sharding.replication
+    cluster.world.log.append(SetWeight(4, 0))
+    # The comparisons do not end, and no unit follows their records.
+    with patch.object(RecordTransfer, "_finish"), patch.object(source.replicator, "confirm_in_sync"):
+        cluster.wait(lambda: all(cluster.node(each).sharding.replication.inbound.is_torn(2) for each in (1, 3)), step=0.001)
+        _, key = next(iter(cluster.node(1).sharding.replication.inbound.by_node[2].copied))
+        # A write that no unit has reaches node 1 with the copy.
+        stamp = cluster.node(2).keyspace.stores["default"].next_stamp()
+        cluster.node(2).keyspace.stores["default"].apply_put(key, b"stale", 0, stamp)
+        RecordTransfer(source.anti_entropy, 1, "default", [key], print)
+        cluster.wait(lambda: cluster.node(1).keyspace.stores["default"].peek(key) == b"stale", step=0.001)
+        cluster.kill(2)
+        cluster.run(3.0)
+    assert (unclean, cluster.node(1).sharding.ring.committed.live) == (set(), {1, 3, 4})
+    assert cluster.node(1).keyspace.stores["default"].peek(key) != b"stale"
+
+
+def test_the_backlog_of_a_replica_that_was_torn_covers_the_idle_replicas():
+    bank = Bank("on")
+    source, stream = (
+        bank.node(bank.first).sharding.replication,
+        bank.node(bank.second).sharding.replication.inbound.by_node[bank.first],
+    )
+    source.replicator.feeds[bank.second].resend("default", [bank.accounts[0].encode()])
+    for _ in range(3):
+        source.replicator.next_round()
+    stream.torn = True
+    source.replicator.confirm_in_sync(bank.second)
+    bank.run(0.1)
+    assert stream.backlog.covers(bank.node(bank.third).sharding.replication.inbound.by_node[bank.first].position)

@@ -55,7 +55,7 @@ class Index(Check):
         values = {key: int(read.reply[0]) for key, read in reads.items() if read.is_acknowledged and read.reply[0]}
         for query in ("@v:[0 +inf]", "|".join(f"(@v:[{each} {each}])" for each in (0, *values.values()))):
             reply = stage.operator.ask(stage.world, "FT.SEARCH", INDEX, query, "NOCONTENT", "LIMIT", 0, len(reads))
-            if not isinstance(reply, list) or (reply[0], set(reply[1:])) != (len(values), values.keys()):
+            if not isinstance(reply, list) or (reply[0], set(reply[1:])) != (len(values), set(values)):
                 yield Violation("the index differs", f"{query} finds {reply}, but the documents are {values}")
 
 
