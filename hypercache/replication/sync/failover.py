@@ -245,6 +245,9 @@ class Failover:
         if stream.copied and not self._replicator.changes.script_suspended():
             failed.torn, failed.copied = False, stream.copied
             self._drop_copied(failed)
+        if failed.torn and self._has_branch():
+            # WAIT does not count a branch, so the other replicas can do without the later units.
+            failed.position = min(failed.position, self._branched_at.get(node_id, failed.position))
         self.failed[node_id] = failed
         self._stepped_down.pop(node_id, None)
         self._inbound.torn_changes += 1

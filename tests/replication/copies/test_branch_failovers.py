@@ -118,8 +118,10 @@ def without_comparisons():
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["successor", "last replica"])
-def test_the_units_that_a_branch_receives_after_the_partition_do_not_make_it_win(order):
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_the_units_that_a_branch_receives_after_the_partition_do_not_make_it_win(order, is_torn):
     bank = Bank("on")
+    elected = elections(bank)
     branching, following = bank.replicas[1:][::order]
     ring = bank.node(branching).sharding.ring
     with without_comparisons(), patch.object(bank.node(branching).sharding, "suspects_changed"):
@@ -131,10 +133,12 @@ def test_the_units_that_a_branch_receives_after_the_partition_do_not_make_it_win
         bank.stall(following)
         assert bank.ask(bank.first, "SET", "{bank}late", 1) == b"OK"
         bank.wait(lambda: bank.node(branching).keyspace.stores["default"].peek(b"{bank}late"))
+        bank.node(branching).sharding.replication.inbound.by_node[bank.first].torn = is_torn
         bank.kill(bank.first)
         bank.run(2.0)
     settle(bank)
     assert [bank.balances(number) for number in bank.running()] == [[70, 130, 100]] * 2
+    assert not elected
 
 
 def test_a_replica_that_is_behind_a_branch_does_not_lose_its_own_slots_to_it():
