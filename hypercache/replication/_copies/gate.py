@@ -18,7 +18,14 @@ from hypercache.changes.record_codec import SETS
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.rule import NO_COPY, Role, Verdict, judge
-from hypercache.replication.sync._screening import IndependentKeys, discard, floors_in, merges_all_writes, versions_by_store
+from hypercache.replication.sync._screening import (
+    IndependentKeys,
+    discard,
+    floors_in,
+    merges_all_writes,
+    take_floor,
+    versions_by_store,
+)
 from hypercache.slots import SLOTS, flags_of, hash_tag_of, slot_of
 from hypercache.store._relocation import is_swap_floor
 from hypercache.wire import Operation
@@ -195,7 +202,7 @@ class CopyGate:
     def decide_on_floor(self, node_id: int, store: Store, floor: int) -> None:
         """Apply an offered floor, unless it is discarded."""
         if self._screen_floor(node_id, self._judged(node_id), store.name, floor) and not self._is_skewed(floor):
-            self._take_floor(store, floor)
+            take_floor(self._replicator, store, floor)
         else:
             self.count_discarded(node_id, store.name, 1)
 
@@ -274,7 +281,7 @@ class CopyGate:
         if verdict is Verdict.DISCARD:
             store.rewrite_above(floor)
             self.count_discarded(node_id, name, 1)
-        self._take_floor(store, floor)
+        take_floor(self._replicator, store, floor)
         return True
 
     def _keeps_flush(self, report: Report, store: Store) -> bool:
@@ -289,12 +296,6 @@ class CopyGate:
             or not has_majority_side(self._state())
             or self._merges_if_independent(report, store, b"")
         )
-
-    def _take_floor(self, store: Store, floor: int) -> None:
-        # The other replicas refuse the floor until they get it from this node.
-        store.apply_flush(floor)
-        for member in self._replicator.peers:
-            self._replicator.send_floors(member)
 
     def _accepts(
         self, node_id: int, report: Report, name: str, versions: Iterable[tuple[bytes, int]], *, is_own_write: bool

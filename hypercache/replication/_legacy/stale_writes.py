@@ -16,7 +16,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.stamps import origin_of
-from hypercache.replication.sync._screening import IndependentKeys, discard, merges_all_writes, versions_by_store
+from hypercache.replication.sync._screening import (
+    IndependentKeys,
+    discard,
+    floors_in,
+    merges_all_writes,
+    take_floor,
+    versions_by_store,
+)
 from hypercache.replication.sync.failover import Outcome
 from hypercache.slots import slot_of
 
@@ -123,15 +130,38 @@ class StaleWrites:
         has_failed = self._screen(link.node_id)
         if self.is_unannounced(link):
             return False
-        return not has_failed or self._accepts_all(link, ((message, extension.stamp) for message, extension in parts))
+        return not has_failed or self._accepts_all(link, [(message, extension.stamp) for message, extension in parts])
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
-        """Like `accepts`, for a ReplicateData with a stamp. A flush, which has no key, cannot be undone and is accepted."""
+        """Like `accepts`, for a ReplicateData with a stamp."""
         return self._accepts_all(link, [(message, stamp)])
 
-    def _accepts_all(self, link: PeerLink, changes: Iterable[tuple[ReplicateData, int]]) -> bool:
+    def _accepts_all(self, link: PeerLink, changes: list[tuple[ReplicateData, int]]) -> bool:
+        floors = [self._accepts_floor(link, name, floor) for name, floor in floors_in(changes).items()]
+        if not all(floors):
+            return False
         accepted = [self.accepts(link, name, versions) for name, versions in versions_by_store(changes).items() if versions]
         return all(accepted)
+
+    def _accepts_floor(self, link: PeerLink, name: str, floor: int) -> bool:
+        """Return False for a failed node's flush of an exclusive store. The primary writes its records again, above that floor."""
+        store, ring = self._keyspace.stores.get(name), self._replicator.ring
+        view = ring.committed.of(name)
+        if store is None or floor <= store.floor or link.node_id in view.live or origin_of(floor) != link.node_id:
+            return True
+        if not view.exclusive or len(view.other_nodes()) < _PAIR or store.backing is not None or merges_all_writes(store):
+            return True
+        count = self._replicator.replicas_of(store)
+        recorded = self._recorded.outcomes(link.node_id, count).get(link.node_id, Outcome.UNKNOWN)
+        outcome = self._outcome_in(store, 0, link.node_id, recorded)
+        if outcome is Outcome.UNKNOWN or not self._has_replica_in_sync(store, 0):
+            return True
+        serves = ring.view is ring.committed and view.primaries_by(count)[0] == view.own_id and not self._awaited(name)
+        if serves and outcome is Outcome.IN_SYNC and not self._is_skewed(floor):
+            store.rewrite_above(floor)
+            take_floor(self._replicator, store, floor)
+            self.discarded += 1
+        return False
 
     def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
         """Supersede the stale writes among some (key, stamp) pairs. Returns False if any remain, so that none may be applied."""

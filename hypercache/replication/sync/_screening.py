@@ -112,6 +112,13 @@ class IndependentKeys:
         return not key or key not in self._tags
 
 
+def take_floor(replicator: RingReplicator, store: Store, floor: int) -> None:
+    """Apply a member's floor and pass it on. The other replicas refuse it until they get it from the primary."""
+    store.apply_flush(floor)
+    for member in replicator.peers:
+        replicator.send_floors(member)
+
+
 def discard(replicator: RingReplicator, store: Store, stale: Mapping[bytes, int], is_primary: Callable[[bytes], bool]) -> int:
     """Write this node's versions of some keys again, above their ``stale`` stamps. Return how many are now the later version.
 

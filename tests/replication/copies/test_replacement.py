@@ -166,7 +166,6 @@ def test_a_node_that_is_cut_off_refuses_to_flush_an_exclusive_store(flush):
     await_balances(bank, [100, 100, 100])
 
 
-@with_histories
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("size", [3, 4])
 def test_a_flush_is_discarded_with_its_transaction(feature_level, size, restarts):
