@@ -137,7 +137,9 @@ class Losses:
 
     def may_elect(self, store: StoreSpec, time: float) -> bool:
         """Return whether a slot may lack a replica in sync at some time."""
-        outages = [each for each in self.timeline.outages if each.start <= time <= each.end]
+        # A node gives up on the lost slots of a quorum store after four leases, and gets in sync only then.
+        delay = RECOVERY_SECONDS if any(map(self.may_need_recovery, self.scenario.stores)) else 0.0
+        outages = [each for each in self.timeline.outages if each.start <= time <= each.end + delay]
         return any(self.has_none_in_sync(store, each) for each in outages)
 
     def may_need_recovery(self, store: StoreSpec, absent: Iterable[int] = ()) -> bool:
