@@ -482,3 +482,16 @@ def test_a_dropped_key_whose_change_is_released_does_not_count_as_deleted() -> N
     cluster.wait(lambda: not queue.held)
     node.sharding.replication.changes.forget_keys(node.keyspace.stores["default"], [b"k"])
     assert (queue.is_pending("default", b"k"), queue.has_newer("default", b"k")) == (True, False)
+
+
+@pytest.mark.parametrize(("command", "expected"), [(("GET", "k"), b"old"), (("SET", "k", "new"), b"OK")])
+def test_a_node_that_is_full_of_copies_waits_for_their_eviction(command: tuple[str, ...], expected: bytes) -> None:
+    cluster, primary = with_confirmed(b"k", "memory.maxmemory=100mb", "memory.policy=lru")
+    other = primary % 3 + 1
+    for number in range(50):
+        assert cluster.ask(other, "SET", b"{%s}%d" % (cluster.key_of(other), number), "x" * 10_000) == b"OK"
+    cluster.run(3.0)
+    keyspace = cluster.node(primary).keyspace
+    keyspace.maxmemory = keyspace.used_bytes() * 9 // 10
+    keyspace.make_room(keyspace.stores["default"])
+    assert cluster.ask(primary, *command) == expected

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.levels import ASYNC
 from hypercache.storage_tier.write_behind.service import REFUSED, WriteBehind
 
 if TYPE_CHECKING:
@@ -61,4 +62,11 @@ class BackPressure:
         if self._keyspace.has_room(store) or not store.policy.evicts:
             return False
         self._queue.catch_up()
-        return self._queue.moving > 0 or not self._is_settled(store)
+        return self._queue.moving > 0 or not self._is_settled(store) or self._has_evictable_copies()
+
+    def _has_evictable_copies(self) -> bool:
+        """Return whether other primaries can free memory here. They may be waiting for the tier themselves."""
+        return any(
+            each.level == ASYNC and each.has_victims and each.owned is not None and each.count_among(each.owned) < each.count
+            for each in self._keyspace.stores.values()
+        )
