@@ -58,15 +58,16 @@ class BackPressure:
         self._queue.flush_large_values()
 
     def is_waiting_for_tier(self, store: Store) -> bool:
-        """Return whether memory is full and records become evictable once the storage tier acknowledges them."""
+        """Return whether memory is full until the storage tier has acknowledged records, and their primaries have evicted them."""
         if self._keyspace.has_room(store) or not store.policy.evicts:
             return False
         self._queue.catch_up()
-        return self._queue.moving > 0 or not self._is_settled(store) or self._has_evictable_copies()
+        return self._queue.moving > 0 or not self._is_settled(store) or self._has_evictable_copies(store)
 
-    def _has_evictable_copies(self) -> bool:
+    def _has_evictable_copies(self, store: Store) -> bool:
         """Return whether other primaries can free memory here. They may be waiting for the tier themselves."""
+        is_at_own_limit = 0 < store.maxmemory < store.used_bytes()
         return any(
             each.level == ASYNC and each.has_victims and each.owned is not None and each.count_among(each.owned) < each.count
-            for each in self._keyspace.stores.values()
+            for each in ([store] if is_at_own_limit else self._keyspace.stores.values())
         )
