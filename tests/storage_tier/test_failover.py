@@ -216,13 +216,16 @@ def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_evicted", [False, True])
 @pytest.mark.parametrize("value", [None, b"new"])
-def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value: bytes | None, is_evicted: bool, restarts: bool) -> None:
+@pytest.mark.parametrize("persists", [False, True])
+def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evicted, restarts, persists) -> None:
     cluster, old = with_confirmed(b"k")
     others = cut_off(cluster, old)
     wait_until_down(cluster, old)
     assert cluster.ask(others[0], *(("SET", "k", value) if value else ("DEL", "k")))
     cluster.run(3.0)
     assert cluster.ask(old, "EXPIRE", "k", 1000) == 1
+    if persists:
+        assert cluster.ask(old, "PERSIST", "k") == 1
     for number in others if is_evicted else ():
         store = cluster.node(number).keyspace.stores["default"]
         store.forget_keys([b"k"], store.stamp)
@@ -495,3 +498,45 @@ def test_a_node_that_is_full_of_copies_waits_for_their_eviction(command: tuple[s
     keyspace.maxmemory = keyspace.used_bytes() * 9 // 10
     keyspace.make_room(keyspace.stores["default"])
     assert cluster.ask(primary, *command) == expected
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("SET", "k", "new", "EX", 1000)],
+        [("SET", "k", "new"), ("EXPIRE", "k", 500), ("EXPIRE", "k", 1000)],
+        [("EXPIRE", "k", 1000), ("SET", "k", "new", "KEEPTTL")],
+    ],
+)
+def test_a_queued_value_with_a_deadline_replaces_that_of_a_former_primary_after_a_restart(commands) -> None:
+    cluster, old = with_confirmed(b"k")
+    others = cut_off(cluster, old)
+    wait_until_down(cluster, old)
+    assert cluster.ask(others[0], "SET", "k", "of a former primary") == b"OK"
+    recover(cluster)
+    cut_off(cluster, old)
+    assert all(cluster.ask(old, *each) in (b"OK", 1) for each in commands)
+    wait_until_down(cluster, old)
+    cluster.kill(old, durable=True)
+    cluster.start(old)
+    recover(cluster)
+    assert (cluster.stored(b"k"), cluster.ask(old, "GET", "k")) == (b"new", b"new")
+    assert 900 < cluster.ask(old, "TTL", "k") <= 1000
+
+
+@pytest.mark.parametrize(("level", "expected"), [(6, None), (7, 0)])
+def test_the_queue_marks_a_change_of_a_deadline_only_from_feature_level_7_on(level, expected) -> None:
+    cluster, primary = with_confirmed(b"k", f"cluster.max_feature_level={level}")
+    cluster.partition([primary], [cluster.storage.number])
+    assert cluster.ask(primary, "EXPIRE", "k", 1000) == 1
+    assert [each.value_stamp for each in cluster.world.hosts[primary].queue_file.open()] == [expected]
+
+
+def test_a_store_at_its_own_limit_does_not_wait_for_evictions_in_other_stores() -> None:
+    cluster, primary = with_confirmed(b"k", "memory.maxmemory=100mb", "memory.policy=volatile-lru")
+    other = primary % 3 + 1
+    cluster.client(other).send_all(["SELECT", 1], ["SET", cluster.key_of(other), "v", "EX", 9999])
+    cluster.run(4.0)
+    cluster.node(primary).keyspace.stores["default"].maxmemory = 1
+    assert "command not allowed" in str(cluster.ask(primary, "SET", "k", "new"))

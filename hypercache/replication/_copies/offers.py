@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
 
-from hypercache.changes.stamps import joined, origin_of
+from hypercache.changes.stamps import joined
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.slots import slot_of
 from hypercache.wire import ErrorCode
@@ -100,8 +100,7 @@ def _takes_value(write: OfferedWrite, store: Store) -> bool:
     if not write.value_hlc or not store.is_later(write.key, stamp):
         return False
     if store.backing is not None:
-        # A blind write may have kept an old value, so it replaces only the versions of its own node.
-        return not write.is_blind or origin_of(store.last_stamp(write.key)) in (0, write.origin)
+        return True
     if store.contains(write.key):
         return not write.is_blind
     # The key may have been deleted after that write. A miss is always right in a store that evicts, and an old value is not.

@@ -1,4 +1,4 @@
-"""Knows which writes this node has accepted since its replicas were last in sync with it. Only those are offered to a primary."""
+"""Knows which writes this node has accepted since its replicas were last in sync with it. It offers them to a primary."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class OwnWrites(Sink):
         self._replicator.ring.changed.subscribe(lambda old, new: self._check_majority())
 
     def start(self) -> None:
-        """Note that the stores are loaded. The writes of an earlier boot are not offered."""
+        """Note that the stores are loaded. Only a storage tier's queue has the writes of an earlier boot."""
         self._replicated = self._stamps()
 
     def is_recent(self, store: Store, stamp: int) -> bool:
@@ -63,6 +63,9 @@ class OwnWrites(Sink):
 
     def value_stamp(self, store: Store, key: bytes) -> int:
         """Return the stamp with which this node has set or deleted a key that it has written; 0 if it has only set deadlines."""
+        if store.backing is not None:
+            queued = store.backing.value_stamp(key) if store.table.stamp_of(key) else None
+            return store.last_stamp(key) if queued is None else queued
         change = self._deadlines.get(store.name, {}).get(key)
         if change is None or not change.follows or not store.table.stamp_of(key):
             return store.last_stamp(key)

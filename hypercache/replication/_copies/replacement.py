@@ -144,11 +144,8 @@ class Replacement:
         was_complete = self._has_settled and stamp <= self._first_drops.get(store.name, math.inf)
         value_hlc, _ = halves(self._own_writes.value_stamp(store, key))
         deadline = store.table.deadline(key) or 0
-        if store.backing is None:
-            is_blind = copy.is_incomplete and not was_complete
-        else:
-            # The queue does not show whether an earlier boot has only changed the deadline.
-            is_blind = bool(deadline) and not self._own_writes.is_recent(store, stamp)
+        # With a storage tier, a command has loaded the key that was missing.
+        is_blind = copy.is_incomplete and not was_complete and store.backing is None
         return OfferedWrite(is_blind, value_hlc, *halves(stamp), deadline, key)
 
     async def _send(self, node_id: int, store: Store, keys: list[bytes]) -> None:

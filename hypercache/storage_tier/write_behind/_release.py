@@ -29,7 +29,7 @@ class Release:
     A sender reads its unit first and then waits. If it waited first, a key that is written all the time would leave the queue
     before each release, and no unit could end.
 
-    ``copied`` has the keys whose queued record comes from another storage node.
+    ``copied`` has the keys whose queued record is not in memory, and needs no release.
     """
 
     def __init__(self, gate: ReplicaGate, index: QueueIndex, keyspace: Keyspace, copied: Container[Name]) -> None:

@@ -66,6 +66,10 @@ class ReplicaGate:
         view = self._ring.committed.of(store.name)
         return view.primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
 
+    def makes_offers(self, store: Store) -> bool:
+        """Return whether this node offers its queued changes of a store after a failover. That needs feature level 7."""
+        return self._copies.is_one_way(store)
+
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
         return self._ring.committed.of(store.name).unsharded and self._copies.is_one_way(store)

@@ -30,6 +30,7 @@ _NUMBER: Final = struct.Struct(">Q")
 _SUM: Final = struct.Struct(">I")
 _LENGTHS: Final = struct.Struct(">BBI")
 _GROWTH: Final = 2
+_HAS_VALUE_STAMP: Final = 0x80  # a flag in the byte of the kind, from feature level 7 on
 
 
 class Kind(IntEnum):
@@ -54,6 +55,8 @@ class QueuedChange(msgspec.Struct, frozen=True, gc=False):
     record: StoredRecord
     kind: Kind = Kind.FULL
     follows: int = 0  # for a delta, the stamp of the previous version
+    # If only the deadline has changed, the stamp with which the value was queued; 0 if the value was not in the queue.
+    value_stamp: int | None = None
 
     @property
     def is_floor(self) -> bool:
@@ -123,7 +126,7 @@ class QueueFile:
             present = cursor.set_range(_NUMBER.pack(after + 1))
             while present and len(found) < count:
                 data = cursor.value()
-                if data[0] <= Kind.FLOOR:
+                if _kind_of(data[0]) <= Kind.FLOOR:
                     size -= len(data)
                     if found and size < 0:
                         break
@@ -144,7 +147,7 @@ class QueueFile:
             for end in ends:
                 while present and _NUMBER.unpack_from(cursor.key())[0] <= end:
                     data = cursor.value()
-                    if data[0] <= Kind.FLOOR:
+                    if _kind_of(data[0]) <= Kind.FLOOR:
                         size -= len(data)
                         found.append(_decode(bytes(cursor.key()), bytes(data)))
                     present = cursor.next()
@@ -180,13 +183,21 @@ def _seek(cursor: Any, number: int) -> bool:
     return bool(cursor.set_range(name) and cursor.key().startswith(name))
 
 
+def _kind_of(first_byte: int) -> int:
+    return first_byte & ~_HAS_VALUE_STAMP
+
+
 def _encode(queued: QueuedChange) -> bytes:
     record = queued.record
     store = record.store.encode()
-    lengths = _LENGTHS.pack(queued.kind, len(store), len(record.key))
-    follows = stamp_bytes(queued.follows) if queued.kind is Kind.DELTA else b""
+    first_byte = int(queued.kind)
+    stamps = stamp_bytes(queued.follows) if queued.kind is Kind.DELTA else b""
+    if queued.value_stamp is not None:
+        first_byte |= _HAS_VALUE_STAMP
+        stamps += stamp_bytes(queued.value_stamp)
+    lengths = _LENGTHS.pack(first_byte, len(store), len(record.key))
     value: Any = record.value or b""
-    return b"".join((lengths, store, record.key, follows, head_of(record), value.data if type(value) is FrozenRecord else value))
+    return b"".join((lengths, store, record.key, stamps, head_of(record), value.data if type(value) is FrozenRecord else value))
 
 
 def _decode(name: bytes, data: bytes) -> QueuedChange:
@@ -194,15 +205,19 @@ def _decode(name: bytes, data: bytes) -> QueuedChange:
     (number,) = _NUMBER.unpack_from(name)
     if len(name) > _NUMBER.size and name[_NUMBER.size :] != _SUM.pack(crc32(data)):
         raise BackendRefusedError(f"the change {number} does not match its checksum")
-    kind, store_bytes, key_bytes = _LENGTHS.unpack_from(data)
+    first_byte, store_bytes, key_bytes = _LENGTHS.unpack_from(data)
     begin = _LENGTHS.size + store_bytes
     store = data[_LENGTHS.size : begin].decode()
     end = begin + key_bytes
-    key, follows = data[begin:end], 0
-    if kind == Kind.DELTA:
+    key, kind = data[begin:end], Kind(_kind_of(first_byte))
+    follows, value_stamp = 0, None
+    if kind is Kind.DELTA:
         end += STAMP_BYTES
         follows = int.from_bytes(data[end - STAMP_BYTES : end], "big")
-    return QueuedChange(number, unpack(store, key, memoryview(data)[end:]), Kind(kind), follows)
+    if first_byte & _HAS_VALUE_STAMP:
+        end += STAMP_BYTES
+        value_stamp = int.from_bytes(data[end - STAMP_BYTES : end], "big")
+    return QueuedChange(number, unpack(store, key, memoryview(data)[end:]), kind, follows, value_stamp)
 
 
 @contextmanager
