@@ -94,10 +94,14 @@ class Losses:
             if (outage.has_partition or store.has_resolver) and any(each is not write and self.is_exposed(each) for each in others):
                 yield Excuse(Reason.BOTH_SIDES, outage.start)
 
-    def revivals(self, store: StoreSpec, deletion: Request) -> Iterator[Excuse]:
-        """Yield an excuse if a node may have missed a deletion whose tombstone is gone, and its whole copy is merged."""
-        for outage in self._outages_around(deletion) if store.is_async and self.scenario.has_few_tombstones else ():
-            if store.has_resolver or outage.start < self.held_until:
+    def revivals(self, store: StoreSpec, write: Request, deletions: Iterable[Request]) -> Iterator[Excuse]:
+        """Yield an excuse if a node may have missed a write and a deletion whose tombstone is gone, and its copy is merged."""
+        if not (store.is_async and self.scenario.has_few_tombstones):
+            return
+        applied = [each for each in deletions if each.outcome is not Outcome.FAILED]
+        for outage in self._outages_around(write):
+            is_merged = store.has_resolver or outage.start < self.held_until
+            if is_merged and any(self._overlaps(outage, each) for each in applied):
                 yield Excuse(Reason.NO_TOMBSTONE, outage.start)
 
     def is_exposed(self, request: Request) -> bool:

@@ -62,8 +62,9 @@ class Register(Workload):
         """Yield the excuses. A conflict is none, because the last write wins."""
         is_independent = self.is_plain and write.kind == "set" and not self.is_evictable
         yield from self._losses.excuses(self.store, write, is_independent=is_independent)
-        if _may_leave(write, 0):
-            yield from self._losses.revivals(self.store, write)
+        # A value that returns after a deletion also undoes the writes in between.
+        deletions = (each for each in self.writes if _may_leave(each, 0) and each.ended_at >= write.sent_at)
+        yield from self._losses.revivals(self.store, write, deletions)
 
     def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Find the write that a read has seen, and check that no required write is later."""
