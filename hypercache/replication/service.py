@@ -209,7 +209,7 @@ class Replication:
         self.copies: Copies = Copies(
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
         )
-        self.anti_entropy.completed.subscribe(lambda job: self.inbound.copies_attached(job.node_id))
+        self.anti_entropy.completed.subscribe(lambda job: self.inbound.copies_attached(job.node_id, self.copies.copying))
         self.non_members.watch(lambda: not self.copies.is_settled, self.copies.on_foreign_change)
         self.dropped_stores = DroppedStores(self.replicator, self.inbound, state)
         self.branches = BranchWatch(self.copies, self.replicator, state)

@@ -157,7 +157,7 @@ class StaleWrites:
         if outcome is Outcome.UNKNOWN or not self._has_replica_in_sync(store, 0):
             return True
         serves = ring.view is ring.committed and view.primaries_by(count)[0] == view.own_id and not self._awaited(name)
-        if serves and outcome is Outcome.IN_SYNC and not self._is_skewed(floor):
+        if serves and self._is_catching_up(link) and outcome is Outcome.IN_SYNC and not self._is_skewed(floor):
             store.rewrite_above(floor)
             take_floor(self._replicator, store, floor)
             self.discarded += 1

@@ -12,11 +12,12 @@ from hypercache.changes.units import UNIT_GAP_COUNT, Part
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.replication.stream._limits import COPIED_KEYS_MAX_COUNT, UNIT_BACKLOG_MAX_BYTES
+from hypercache.slots import flags_of, slot_of
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from hypercache.changes.units import UnitHead
     from hypercache.net.peers.protocol import PeerLink
@@ -119,10 +120,6 @@ class InboundStream:
         """Whether no copy that could be promoted is torn. The slots that this node is copying for a plan may be."""
         return not self._torn or bool(self.copied)
 
-    def copies_attached(self) -> None:
-        """Record that detached copies have begun to follow the member."""
-        self.copied = {}
-
     @property
     def fast_position(self) -> int:
         """The position on which a unit must build for the compiled core to apply it; 0 for none."""
@@ -155,7 +152,7 @@ class InboundStream:
         return head.position > self.position or boot != self.boot
 
     def applied_records(self, boot: int, number: int, copied: Mapping[tuple[str, bytes], int] | None = None) -> None:
-        """Record that the records of anti-entropy with a request number were applied. ``copied`` is as the attribute."""
+        """Record that the records of anti-entropy with a request number were applied. ``copied`` lists those for a plan."""
         was_intact, earlier = self.is_intact, self.copied
         self.torn, self._records_request = True, max(self._records_request, (boot, number))
         if copied and was_intact and len(earlier) < COPIED_KEYS_MAX_COUNT:
@@ -294,10 +291,14 @@ class InboundStreams:
         if (stream := self.by_node.get(node_id)) is not None:
             stream.restart_range()
 
-    def copies_attached(self, node_id: int) -> None:
-        """Call `InboundStream.copies_attached` for a member."""
-        if (stream := self.by_node.get(node_id)) is not None:
-            stream.copies_attached()
+    def copies_attached(self, node_id: int, copying: Callable[[str], int]) -> None:
+        """Record that copies have begun to follow a member. ``copying`` returns a store's slots that are still being copied."""
+        for sender, stream in self.by_node.items():
+            if sender == node_id or any(
+                flags_of({slot_of(key) for name, key in stream.copied if name == store}) & ~copying(store)
+                for store in {name for name, _ in stream.copied}
+            ):
+                stream.copied = {}
 
     def unsettled_keys(self, node_id: int) -> dict[str, set[bytes]]:
         """Return the keys of a member's units that another replica may lack, by store."""

@@ -155,9 +155,9 @@ class CatchUp:
         # The end of a plan marks a node that returns to the ring as in sync.
         gained = self._gained | (self._inputs.former if self._inputs is not None else 0)
         # A node that moves up in a slot's list gains it in the stores with fewer replicas.
-        view = self._ring.view
+        view, unmet = self._ring.view, self._unmet() or 0
         for count in range(1, view.table.length):
-            gained |= view.slots_of(count) & ~view.has(count) & (self._unmet() or 0)
+            gained |= view.slots_of(count) & ~view.has(count) & unmet
         return (
             gained.bit_count() - (self._all_missing() & gained).bit_count(),
             gained.bit_count(),

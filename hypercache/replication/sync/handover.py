@@ -204,7 +204,8 @@ class Handover:
         """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         # A node that is catching up offers its writes, and may take seconds to respond.
-        candidates = view.live if self._requests_lag() and len(view.table.members) > 2 else view.live | view.syncing
+        has_offers = self._requests_lag() and len(view.table.members) > 2
+        candidates = view.live if has_offers else view.live | view.syncing
         linked = {node for node in candidates if node != view.own_id and link_to(node) is not None}
         reclaimed = view.by_first_of(int.from_bytes(view.owned) & ~self.awaited, linked)
         for source, slots in reclaimed.items():

@@ -634,3 +634,15 @@ def test_the_backlog_of_a_replica_that_was_torn_covers_the_idle_replicas():
     source.replicator.confirm_in_sync(bank.second)
     bank.run(0.1)
     assert stream.backlog.covers(bank.node(bank.third).sharding.replication.inbound.by_node[bank.first].position)
+
+
+@pytest.mark.parametrize("is_copying", [False, True])
+def test_copied_records_tear_a_copy_that_has_begun_to_follow_another_member(is_copying) -> None:
+    cluster = SimulatedCluster(3)
+    assert cluster.ask(2, "SET", cluster.key_of(2), "v") == b"OK"
+    cluster.run(0.5)
+    inbound = cluster.node(1).sharding.replication.inbound
+    stream = inbound.by_node[2]
+    stream.applied_records(stream.boot, 1, {("default", b"k"): 1})
+    inbound.copies_attached(3, lambda store: ALL_SLOTS if is_copying else 0)
+    assert stream.is_intact == is_copying
