@@ -50,6 +50,10 @@ def change(rng, keyspace, store):
 def test_digests_follow_random_changes(seed):
     rng, (keyspace, store, other) = random.Random(seed), large_stores()
     for step in range(1500):
+        # Writes update the digests of slots with 16 records. These slots stay below that, cross it, or stay above it.
+        for tag, count in zip(TAGS, (0, 11, 16, 16), strict=True) if step % 100 == 0 else ():
+            for number in range(count):
+                store.put(b"%skept%d" % (tag, number), b"")
         change(rng, keyspace, store)
         if step % 100 == 99:
             store.exchange(other) if rng.random() < 0.5 else store.drop_slot(rng.choice(SLOTS))

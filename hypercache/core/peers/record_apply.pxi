@@ -159,6 +159,7 @@ cdef inline void prefetch_lookups(Table table, Lookup* sought, uint32_t count) n
     cdef uint32_t index
     for index in range(count):
         prefetch_slot(&table.root, sought[index].slot)
+        prefetch_digest(table, sought[index].slot)
     for index in range(count):
         prefetch_bucket(&table.root, sought[index].slot, sought[index].hashed)
     for index in range(count):

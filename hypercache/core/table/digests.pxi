@@ -7,6 +7,8 @@ cdef enum:
     DIGESTED_STAMP_BYTES = 16
     SHORT_KEY_BYTES = 256
     DIGEST_PREFETCH_COUNT = 16
+    # A write does not update the digest of a smaller slot. Hashing that slot once per repair round costs less under load.
+    UPDATED_SLOT_MIN_COUNT = 16
 
 
 cdef struct RunningDigest:
@@ -40,11 +42,18 @@ cdef uint64_t record_digest(Record* record, uint64_t own) except? 0:
     return digest_in(<uint8_t*>PyByteArray_AS_STRING(text), record, own)
 
 
+cdef inline bint has_digest(Table table, uint32_t slot, Node* node) noexcept:
+    return table.digests != NULL and node.version != 0 and table.digests[slot].version == node.version
+
+
 cdef inline RunningDigest* running_digest(Table table, uint32_t slot, Node* node) noexcept:
-    """Return the running digest of a slot, or NULL if it has no valid one."""
-    if table.digests == NULL or not node.count or not node.version or table.digests[slot].version != node.version:
-        return NULL
-    return &table.digests[slot]
+    """Return the digest that a write to a slot must update, or NULL."""
+    return &table.digests[slot] if node.count >= UPDATED_SLOT_MIN_COUNT and has_digest(table, slot, node) else NULL
+
+
+cdef inline void prefetch_digest(Table table, uint32_t slot) noexcept:
+    if table.digests != NULL and table.root.count >= SLOTS_COUNT * UPDATED_SLOT_MIN_COUNT:
+        prefetch(&table.digests[slot])
 
 
 cdef inline RunningDigest* digest_without(Table table, RunningDigest* digest, Record* old) noexcept:
@@ -80,7 +89,7 @@ cdef inline Record* prefetched(RecordArray records, uint32_t index) noexcept:
 def count_unhashed(Table table not None, uint32_t slot, int64_t now_ms):
     """Return the number of records that `sum_digests` would hash for a slot."""
     cdef Node* node = table.slot_node(slot)
-    return 0 if node == NULL or (node.due > now_ms and running_digest(table, slot, node) != NULL) else node.count
+    return 0 if node == NULL or (node.due > now_ms and has_digest(table, slot, node)) else node.count
 
 
 def sum_digests(Table table not None, slots, int64_t now_ms, Py_ssize_t rehash_max):
@@ -98,7 +107,7 @@ def sum_digests(Table table not None, slots, int64_t now_ms, Py_ssize_t rehash_m
         node = table.slot_node(slot)
         if node == NULL or not node.count:
             continue
-        if node.due <= now_ms or running_digest(table, slot, node) == NULL:
+        if node.due <= now_ms or not has_digest(table, slot, node):
             rehash_max -= node.count
             if rehash_max < 0:
                 return None
