@@ -368,7 +368,7 @@ class Repair:
         """Return True if a slot's difference is not explained by writes in flight."""
         entry = node_id, name, slot
         since, before, strikes = self._mismatches.pop(entry, (now, -1, 0))
-        if self._replicator.lags(node_id) or not self._is_shared(node_id, name, slot):
+        if self._replicator.lags(node_id) or not self._replicates_to(node_id, name, slot):
             return False
         if strikes >= REPAIR_STRIKES_COUNT or (before == digest and now - since >= REPAIR_DOUBT_SECONDS):
             return True
@@ -376,9 +376,15 @@ class Repair:
             self._mismatches[entry] = (now if before != digest else since, digest, strikes + 1)
         return False
 
-    def _is_shared(self, node_id: int, name: str, slot: int) -> bool:
-        """Return True if this node and a member both hold a slot. The round may have been planned with a former ring."""
-        return all(self._anti_entropy.held_by(each, name, (slot,)) for each in (self._replicator.ring.view.own_id, node_id))
+    def _replicates_to(self, node_id: int, name: str, slot: int) -> bool:
+        """Return True if this node is a slot's primary, and a member holds it. The round may have been planned with a former ring.
+
+        A replica cannot tell whether writes are in flight, so its pull could overtake them and tear its copy.
+        """
+        store, view = self._keyspace.stores.get(name), self._replicator.ring.view.of(name)
+        if store is None or view.primaries_by(self._replicator.replicas_of(store))[slot] != view.own_id:
+            return False
+        return bool(self._anti_entropy.held_by(node_id, name, (slot,)))
 
     def _recheck_mismatches(self) -> None:
         """Compare the slots again that differed a while ago."""
