@@ -186,6 +186,14 @@ class SyncJob:
         replacer = self._anti_entropy.replacer
         return replacer is not None and replacer.check_floors(self.node_id)
 
+    def _awaits_flush(self) -> bool:
+        """Return True while the member has yet to judge a flush. Once this node is in sync, it would accept a stale one."""
+        replicator = self._anti_entropy.replicator
+        is_waiting = not replicator.unjudged_flushes(self.node_id).isdisjoint(self.stores)
+        if is_waiting:
+            replicator.send_floors(self.node_id)
+        return is_waiting
+
     def _replaced(self, name: str, slots: Iterable[int]) -> list[int]:
         replacer = self._anti_entropy.replacer
         replaced = 0 if replacer is None else replacer.replaced_slots(self.node_id, name)
@@ -203,7 +211,7 @@ class SyncJob:
             return
         elif not self._may_retry:
             self._finish(in_sync=False)
-        elif self._retry_pulls or self._retry_chunks or self._checks_floors():
+        elif self._retry_pulls or self._retry_chunks or self._checks_floors() or self._awaits_flush():
             self._call_later(self._backoff.delay(self._retries), self._retry)
             self._retries += 1
         else:

@@ -406,3 +406,21 @@ def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches
         feed.window.max_count = window
         replication.replicator.poke()
         cluster.wait(lambda: feed.is_in_sync, 2)
+
+
+def test_a_node_gets_in_sync_only_after_its_flush_is_judged(feature_level):
+    bank = Bank("off")
+    client = bank.client(bank.first)
+    bank.partition([bank.first], [bank.second, bank.third])
+    replies = client.send_all(("FLUSHDB",))
+    bank.run(5.0)
+    assert replies == [b"OK"]
+    windows = [feed.window for feed in bank.node(bank.first).sharding.replication.replicator.feeds.values()]
+    limit = windows[0].max_count
+    bank.stall(bank.second, bank.third)
+    bank.heal()
+    bank.run(3.0)
+    for window in windows:
+        window.max_count = limit
+    bank.node(bank.first).sharding.replication.replicator.poke()
+    await_balances(bank, [100, 100, 100])
