@@ -22,6 +22,7 @@ from hypercache.replication.sync._screening import (
     IndependentKeys,
     discard,
     floors_in,
+    has_unscreened,
     merges_all_writes,
     take_floor,
     versions_by_store,
@@ -304,6 +305,7 @@ class CopyGate:
         store = self._keyspace.by_name(name, create=True)
         if store is None or merges_all_writes(store):
             return True
+        versions = list(versions)
         later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
         verdict_in = cache(lambda slot: self._verdict(node_id, report, name, slot, is_own_write=is_own_write))
         independent, stale, taken, merged = IndependentKeys(store, later), {}, {}, []
@@ -326,7 +328,7 @@ class CopyGate:
                 is_refused = True
         discarded = discard(self._replicator, store, stale, lambda key: self.serves(name, slot_of(key))) if stale else 0
         self.count_discarded(node_id, name, discarded)
-        if is_refused or discarded < len(stale):
+        if is_refused or discarded < len(stale) or (stale and has_unscreened(store, versions, later)):
             return False
         if taken:
             self.on_merge()

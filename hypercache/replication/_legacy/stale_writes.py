@@ -20,6 +20,7 @@ from hypercache.replication.sync._screening import (
     IndependentKeys,
     discard,
     floors_in,
+    has_unscreened,
     merges_all_writes,
     take_floor,
     versions_by_store,
@@ -157,7 +158,7 @@ class StaleWrites:
         if outcome is Outcome.UNKNOWN or not self._has_replica_in_sync(store, 0):
             return True
         serves = ring.view is ring.committed and view.primaries_by(count)[0] == view.own_id and not self._awaited(name)
-        if serves and self._is_catching_up(link) and outcome is Outcome.IN_SYNC and not self._is_skewed(floor):
+        if serves and outcome is Outcome.IN_SYNC and not self._is_skewed(floor):
             store.rewrite_above(floor)
             take_floor(self._replicator, store, floor)
             self.discarded += 1
@@ -177,6 +178,7 @@ class StaleWrites:
         origins = recorded.keys() | self._failover.failed.keys()
         if not origins:
             return True
+        versions = list(versions)
         later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
         independent, stale, is_decided = IndependentKeys(store, later), {}, True
         for key, stamp in later.items():
@@ -197,7 +199,7 @@ class StaleWrites:
         may_supersede = self._is_catching_up(link) and not self._awaited(name)
         superseded = discard(self._replicator, store, stale, is_primary) if may_supersede else 0
         self.discarded += superseded
-        return is_decided and superseded == len(stale)
+        return is_decided and superseded == len(stale) and not (stale and has_unscreened(store, versions, later))
 
     def _is_catching_up(self, link: PeerLink) -> bool:
         """Return True if a member pulls, and knows of its failure. Until then, its WAIT would count a discarded write."""

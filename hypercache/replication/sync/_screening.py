@@ -144,3 +144,8 @@ def discard(replicator: RingReplicator, store: Store, stale: Mapping[bytes, int]
         store.backing.load(unloaded, on_loaded)
     waiting = set(unloaded)
     return supersede(key for key in stale if key not in waiting)
+
+
+def has_unscreened(store: Store, versions: Iterable[tuple[bytes, int]], screened: Mapping[bytes, int]) -> bool:
+    """Return True if one of some versions has become later since they were screened: `discard` may have displaced its tombstone."""
+    return any(key not in screened and store.is_later(key, stamp) for key, stamp in versions)
