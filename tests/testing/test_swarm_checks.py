@@ -225,3 +225,19 @@ def test_only_a_merged_copy_may_revive_a_key_without_a_tombstone(is_held: bool, 
     losses = losses_after(CUT_OFF, is_held=is_held, has_few_tombstones=has_few_tombstones)
     found = verdict("Register", [SET, request("delete", 15, confirmed=1), read([b"7"])], losses)
     assert found == ("" if is_held and has_few_tombstones else "deleted key is back")
+
+
+@pytest.mark.parametrize(("deleted_at", "expected"), [(16, ""), (14, "lost"), (30, "deleted key is back")])
+def test_a_revived_key_may_undo_only_the_writes_before_a_missed_deletion(deleted_at: int, expected: str) -> None:
+    losses = losses_after(CUT_OFF, is_held=True, has_few_tombstones=True)
+    requests = [SET, request("set", 15, 8, confirmed=1), request("delete", deleted_at, confirmed=1), read([b"7"])]
+    assert verdict("Register", requests, losses) == expected
+
+
+@pytest.mark.parametrize("difference", [None, "at the majority", "tagged", "evictable", "all tombstones"])
+def test_only_a_minoritys_plain_key_may_return_without_a_tombstone(difference: str | None) -> None:
+    losses = losses_after(CUT_OFF, has_few_tombstones=difference != "all tombstones", memory=Memory.EVICTING)
+    write = request("set", 14, 7, machine=2 if difference == "at the majority" else 1)
+    requests = [write, request("delete", 15, confirmed=1), read([b"7"])]
+    found = verdict("Sessions" if difference == "evictable" else "Register", requests, losses, is_plain=difference != "tagged")
+    assert found == ("deleted key is back" if difference else "")

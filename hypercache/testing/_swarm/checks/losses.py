@@ -104,6 +104,13 @@ class Losses:
             if is_merged and any(self._overlaps(outage, each) for each in applied):
                 yield Excuse(Reason.NO_TOMBSTONE, outage.start)
 
+    def may_return(self, store: StoreSpec, write: Request, deletion: Request) -> bool:
+        """Return whether a minority's write of a plain key may be merged after the tombstone of a later deletion is gone."""
+        if not (self.scenario.has_few_tombstones and self._merges_plain_keys(store) and self.is_exposed(write)) or write.confirmed:
+            return False
+        is_later = deletion.outcome is not Outcome.FAILED and deletion.ended_at >= write.sent_at
+        return is_later and any(each.has_partition and self._overlaps(each, deletion) for each in self._outages_around(write))
+
     def is_exposed(self, request: Request) -> bool:
         """Return whether a request may have run on a node that was failing, or on the side of a minority."""
         end = min(request.ended_at, request.sent_at + RECOVERY_SECONDS)

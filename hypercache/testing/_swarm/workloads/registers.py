@@ -63,8 +63,7 @@ class Register(Workload):
         is_independent = self.is_plain and write.kind == "set" and not self.is_evictable
         yield from self._losses.excuses(self.store, write, is_independent=is_independent)
         # A value that returns after a deletion also undoes the writes in between.
-        deletions = (each for each in self.writes if _may_leave(each, 0) and each.ended_at >= write.sent_at)
-        yield from self._losses.revivals(self.store, write, deletions)
+        yield from self._losses.revivals(self.store, write, self._deletions_from(write))
 
     def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Find the write that a read has seen, and check that no required write is later."""
@@ -76,9 +75,18 @@ class Register(Workload):
             margin = self._losses.scenario.skew + _STAMP_SECONDS if self.store.is_async else 0.0
             written_at = max((each.ended_at for each in sources), default=-inf)
             for write in reversed(required):
-                if _replaces(write) and write.sent_at > written_at + margin:
+                if _replaces(write) and write.sent_at > written_at + margin and not (value and self._may_undo(sources[0], write)):
                     kind = "deleted key is back" if write.kind == "delete" else "lost"
                     yield self.violation(kind, f"{read} has {sources[0] if value else 'no value'} after {write}", write)
+
+    def _may_undo(self, source: Request, write: Request) -> bool:
+        """Return whether an older value may return, because a write or its successor was a deletion whose tombstone is gone."""
+        if not self.is_plain or self.is_evictable:
+            return False
+        return any(self._losses.may_return(self.store, source, each) for each in self._deletions_from(write))
+
+    def _deletions_from(self, write: Request) -> Iterator[Request]:
+        return (each for each in self.writes if _may_leave(each, 0) and each.ended_at >= write.sent_at)
 
     def judge_atomicity(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Check that all keys have the same value."""
