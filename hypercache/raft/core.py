@@ -105,6 +105,7 @@ class Raft:
         self._chunks: tuple[Chunk, ...] = ()
         self._snapshot: SnapshotMeta | None = None
         self._handed_state = HardState(state.term, state.vote, self.log.committed)
+        self._saved_commit = self._commit_to_save = self.log.committed
         # The readies waiting for their fsync, each with the vote that it makes durable.
         self._awaited: deque[tuple[int, tuple[int, int]]] = deque()
         self._number = 0
@@ -284,6 +285,11 @@ class Raft:
             self.has_ready = True
             self.role.replication.await_commit(self.log.committed)
 
+    def save_commit(self) -> None:
+        """Write the commit index now instead of with the next entries, so that a restart applies what is applied now."""
+        self._commit_to_save = self.log.applied
+        self.has_ready = True
+
     @property
     def withholds(self) -> bool:
         """Whether the last `ready` withheld messages from followers not needed for a majority (`Options.spared_max_bytes`)."""
@@ -362,7 +368,10 @@ class Raft:
         first = 0
         entries: tuple[LogEntry, ...] = ()
         chunks, snapshot = self._chunks, self._snapshot
-        if voted or chunks or log.handed < log.last_index:
+        saves_commit = self._saved_commit < self._commit_to_save <= commit
+        if saves_commit:
+            self._saved_commit = commit
+        if voted or chunks or saves_commit or log.handed < log.last_index:
             number = self._number = self._number + 1
             # A hint that changed on its own was not written.
             hard_state = self._handed_state
@@ -383,6 +392,7 @@ class Raft:
             committed,
             tuple(self.reads),
             tuple(self.answers),
+            saves_commit,
         )
         self.reads, self.answers = [], []
         self.has_ready = False

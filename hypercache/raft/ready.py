@@ -61,6 +61,7 @@ class Ready(msgspec.Struct, frozen=True):
     committed: tuple[LogEntry, ...] = ()  # entries to apply before the next `ready`
     reads: tuple[ReadState, ...] = ()  # reads that may be served, once their index is applied
     answers: tuple[ProposeResponse, ...] = ()  # the leader's responses to forwarded proposals
+    saves_commit: bool = False  # whether `hard_state` must be written even if only its commit index has changed
 
     @property
     def must_sync(self) -> bool:

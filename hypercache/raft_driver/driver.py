@@ -252,6 +252,11 @@ class Consensus:
         self.raft.send_commits()
         self.schedule_turn()
 
+    def save_commit(self) -> None:
+        """Write the commit index now instead of with the next entries."""
+        self.raft.save_commit()
+        self.schedule_turn()
+
     def campaign(self) -> None:
         """Start an election now. Raises RaftError if this node is not a voter."""
         self._catch_up()

@@ -47,6 +47,21 @@ def test_a_killed_node_loads_its_files(mode: str, keeps_files: bool, expected: b
     assert operator.require(world, "GET", "key") == expected
 
 
+@pytest.mark.parametrize("number", [1, 2])
+def test_a_node_that_restarts_alone_has_the_last_cluster_change(number: int) -> None:
+    world, operator = started(3)
+    operator.run(15.0)
+    operator.require(world, "ACL", "SETUSER", "former", "on", "nopass")
+    operator.require(world, "ACL", "DELUSER", "former")
+    operator.run(0.5)
+    before = world.hosts[number].node.sharding.control_machine.state
+    for host in world.hosts.values():
+        host.die(durable=True)
+    world.hosts[number].start()
+    operator.run(1.0)
+    assert world.hosts[number].node.sharding.control_machine.state == before
+
+
 def test_a_write_waits_for_a_hung_disk() -> None:
     world, operator = started(1, "persistence.mode=log", "persistence.fsync=always")
     replies: list[bytes] = []

@@ -536,6 +536,8 @@ class ControlPlane:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
             # the change waits until all nodes have applied it.
             self.consensus.send_commits()
+            # A node that restarts while it is cut off must not serve by the state before this change.
+            self.consensus.save_commit()
         if state.plan is not None and (before.plan, reported_view(before)) != (state.plan, reported_view(state)):
             # Deferred, because other components have yet to apply the plan.
             self._clock.callLater(0, self.report_progress)

@@ -254,7 +254,7 @@ def _add_frames(ready: Ready, state: HardState, terms: Terms, frames: list[bytes
         voted = (changed.term, changed.vote) != (state.term, state.vote)
         state = changed
         # The segment that follows a snapshot already starts with the state.
-        if voted:
+        if voted or ready.saves_commit:
             frames.append(state_record(state))
     if ready.entries:
         first = ready.first_index

@@ -150,6 +150,9 @@ class GroupMember:
     def turn(self) -> None:
         """Do nothing: there is no pending work."""
 
+    def save_commit(self) -> None:
+        """Do nothing: there is no disk."""
+
     def send_commits(self) -> None:
         """Do nothing: entries reach the other members after a random delay."""
 
