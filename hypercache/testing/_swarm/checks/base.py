@@ -28,9 +28,9 @@ class Check(ABC):
     def run(self) -> Iterator[Violation]:
         """Yield the violations. It may advance the clock."""
 
-    def _wait(self, complaint: Callable[[], str]) -> str:
+    def _wait(self, complaint: Callable[[], str], extra_seconds: float = 0.0) -> str:
         """Wait a limited time until ``complaint`` returns an empty string, and return its last result."""
-        end, (step, longest) = self._stage.now + _PATIENCE_SECONDS, _POLL_SECONDS
+        end, (step, longest) = self._stage.now + _PATIENCE_SECONDS + extra_seconds, _POLL_SECONDS
         while (reason := complaint()) and self._stage.now < end:
             self._stage.operator.run(step)
             step = min(2 * step, longest)

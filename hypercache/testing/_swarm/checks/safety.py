@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from hypercache.config import ReplicationSettings
 from hypercache.testing._swarm.checks.base import Check
 from hypercache.testing._swarm.history import Violation
 from hypercache.testing._swarm.workloads.registers import INDEX, Documents
@@ -27,7 +28,9 @@ class EqualCopies(Check):
         may_be_held = any(stage.losses.has_none_in_sync(store, each) for store in stores for each in stage.timeline.outages)
         # Below feature level 6, RECOVER of any store counts as such a loss.
         may_be_held |= any(time < stage.losses.held_until for time in stage.losses.recovered_at.values())
-        if reason := self._wait(lambda: difference(world, world)):
+        # A tombstone that only one replica has kept needs a repair round to reach the primary, and another for the others.
+        extra_seconds = ReplicationSettings().repair_interval if stage.scenario.has_few_tombstones else 0.0
+        if reason := self._wait(lambda: difference(world, world), extra_seconds):
             yield Violation("the replicas differ", reason)
         elif stage.scenario.has_standby and not may_be_held and (reason := self._wait(lambda: difference(*stage.operator.worlds))):
             yield Violation("the standby differs", reason)
