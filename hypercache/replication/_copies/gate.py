@@ -303,10 +303,13 @@ class CopyGate:
     ) -> bool:
         """Discard the stale ones of some versions. Return False if any remain, so that none may be applied."""
         store = self._keyspace.by_name(name, create=True)
-        if store is None or merges_all_writes(store):
+        if store is None or store.write_refusal:
             return True
         versions = list(versions)
         later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
+        if merges_all_writes(store):
+            self._replicate(node_id, store, later)
+            return True
         verdict_in = cache(lambda slot: self._verdict(node_id, report, name, slot, is_own_write=is_own_write))
         independent, stale, taken, merged = IndependentKeys(store, later), {}, {}, []
         admitted, is_one_way, is_refused = self._admitted.get(node_id, {}), self._copies.is_one_way(store), False
@@ -334,8 +337,15 @@ class CopyGate:
             self.on_merge()
         if merged:
             self._log_merge(node_id, name, merged)
-        self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(name, slot_of(key))})
+        if not is_own_write and store.latest_lost_tombstone:
+            # No comparison lists the recent removals, so a copy that is merged would keep these keys.
+            taken |= {key: own for key, stamp in versions if (own := store.tombstone(key)) > stamp}
+        self._replicate(node_id, store, taken)
         return True
+
+    def _replicate(self, node_id: int, store: Store, taken: Mapping[bytes, int]) -> None:
+        """Send the replicas the versions that result from a member's changes in this node's primary slots."""
+        self._relay.add(node_id, store, {key: stamp for key, stamp in taken.items() if self._is_primary(store.name, slot_of(key))})
 
     def _verdict(
         self, node_id: int, report: Report, name: str, slot: int, *, is_own_write: bool, unheld: Verdict = Verdict.ACCEPT

@@ -7,13 +7,15 @@ from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
+from twisted.internet.task import Clock
 
 from hypercache.changes.units import UnitHead
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication._copies.copies import Copies
-from hypercache.replication._copies.rule import Role
+from hypercache.replication._copies.rule import Role, Verdict
+from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.transfer import RecordTransfer
@@ -646,3 +648,29 @@ def test_copied_records_tear_a_copy_that_has_begun_to_follow_another_member(is_c
     stream.applied_records(stream.boot, 1, {("default", b"k"): 1})
     inbound.copies_attached(3, lambda store: ALL_SLOTS if is_copying else 0)
     assert stream.is_intact == is_copying
+
+
+def test_a_primary_replicates_what_it_merges_into_a_store_with_a_resolver() -> None:
+    cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.repair_interval=1000")
+    stores = [cluster.node(number).keyspace.stores["default"] for number in (1, 2, 3)]
+    for store in stores:
+        store.conflict_resolver = ConflictResolvers({}, Clock()).of("default", "later-stamp")
+    key = cluster.key_of(1)
+    cut_off(cluster, 3)
+    cluster.run(5.0)
+    stores[2].put(key, b"merged")
+    # No outbox has the write, as after a restart.
+    stores[2].dirty.clear()
+    settle(cluster)
+    assert [store.peek(key) for store in stores] == [b"merged"] * 3
+
+
+def test_a_stale_version_is_refused_if_a_discard_displaces_its_tombstone() -> None:
+    cluster = SimulatedCluster(3, "cluster.sharding=on", "cluster.max_feature_level=6", "replication.tombstones_max=1")
+    store, gate = cluster.node(1).keyspace.stores["default"], cluster.node(1).sharding.replication.gate
+    first, second = ((b"{%s}%d" % (cluster.key_of(1), number), store.next_stamp()) for number in range(2))
+    link = cluster.node(1).sharding.links.link_to(3)
+    with patch.object(gate, "_judged"), patch.object(gate, "_verdict", return_value=Verdict.DISCARD):
+        assert gate.accepts(link, "default", [first])
+        assert not gate.accepts(link, "default", [first, second])
+    assert store.is_later(*first)
