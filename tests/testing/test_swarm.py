@@ -81,3 +81,15 @@ def test_an_emptied_node_serves_no_slot_from_the_log_that_it_replays() -> None:
 def test_an_emptied_node_takes_no_history_from_the_log_that_it_replays() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "558", "--steps=3", "--trace")
     assert "begins: LostDirectory, node 1" in events
+
+
+@pytest.mark.deterministic
+def test_a_node_catches_up_although_a_former_primary_refuses_its_tombstones() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "75068", "--seconds", "22", "--trace", "--no-shrink")
+    assert "no replica was in sync" in events
+
+
+@pytest.mark.deterministic
+def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "77070", "--seconds", "22", "--trace", "--no-shrink")
+    assert "no replica was in sync" in events

@@ -105,6 +105,7 @@ class CatchUp:
         self._inputs: _Inputs | None = None
         # By source: the slots still to compare with it, and those of them that are being compared.
         self._missing: dict[int, int] = {}
+        self._jobs: dict[int, SyncJob] = {}  # by source
         self._in_flight: dict[int, int] = {}
         # By node: the slots synced with it since this node got them. `NO_NODE` has the slots without another replica.
         self._in_sync: dict[int, int] = {}
@@ -290,16 +291,24 @@ class CatchUp:
                 some = first_of(without(slots, self._unready(source)), _SLOTS_PER_BATCH)
                 if some:
                     self._in_flight[source] = some
-                    self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
+                    self._jobs[source] = self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
         if self._missing:
             # Retry sources that are offline or whose job failed.
-            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._refresh(self._ring.view))
+            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, self._retry)
         elif self._syncing and self._kept and not self._reported:
             self._reported = True
             self.on_in_sync()
 
+    def _retry(self) -> None:
+        # A node that is no longer a slot's primary refuses this node's records of it, so such a job would retry for good.
+        for source, job in list(self._jobs.items()):
+            if job.has_retried and job.slot_set & ~self._missing.get(source, 0):
+                job.abort()
+        self._refresh(self._ring.view)
+
     def _job_done(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
+        self._jobs.pop(source, None)
         requested = self._in_flight.pop(source, 0) & ~(self._unmet() or 0)
         missing = self._missing.get(source, 0)
         if in_sync and missing:

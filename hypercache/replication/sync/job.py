@@ -157,6 +157,11 @@ class SyncJob:
         """Abort the job because the member has disconnected."""
         self._finish(in_sync=False)
 
+    @property
+    def has_retried(self) -> bool:
+        """Whether the member has refused or failed a part of the job."""
+        return self._retries > 0
+
     # Internals
 
     def _begin(self) -> None:
