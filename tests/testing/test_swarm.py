@@ -93,3 +93,10 @@ def test_a_node_catches_up_although_a_former_primary_refuses_its_tombstones() ->
 def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "77070", "--seconds", "22", "--trace", "--no-shrink")
     assert "no replica was in sync" in events
+
+
+@pytest.mark.deterministic
+def test_an_emptied_node_that_has_missed_the_raise_of_the_feature_level_is_replaced() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "77116", "--seconds", "22", "--trace", "--no-shrink")
+    assert "begins: RaiseLevel" in events
+    assert "no failover has covered" not in events

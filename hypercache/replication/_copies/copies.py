@@ -351,14 +351,16 @@ class Copies:
                 self._unknown = {}
         self.stores = {name: StoreCopies(table, self._placement(name)) for name, table in tables.items()}
         self._add_entries()
+        # The queue has only writes that this node has made as a primary. A node that has missed the raise of the feature level
+        # could save no history. In both cases, a failover after its last epoch in sync covers its data.
+        has_missed_raise = self._level < COPY_HISTORIES_LEVEL and not self._has_run_without and has_majority_side(state)
+        epoch = own.synced_until - 1 if (self._has_queue or has_missed_raise) and own.synced_until else UNKNOWN_EPOCH
         for name, each in self.stores.items():
             if own.node_id in committed.live:
                 each.begin_in_sync()
                 continue
             with_data = self._anti_entropy.slots_of if self._has_run_without else lambda name: self._unknown.get(name, 0)
             unknown = reduce(or_, map(with_data, self.names_of(name)), 0) & each.table.where(lambda copy: not copy.history)
-            # The queue has only writes that this node has made as a primary.
-            epoch = own.synced_until - 1 if self._has_queue and own.synced_until else UNKNOWN_EPOCH
             each.update(ALL_SLOTS, Copy.loaded)
             each.begin_loaded(unknown, epoch)
             each.add_unknown(each.placement.held if self._has_served_alone else 0)
