@@ -439,7 +439,7 @@ class RingReplicator(Sink):
         return {name: store.floor for name, store in self._floors_for(node_id).items() if is_swap_floor(store.floor)}
 
     def unjudged_flushes(self, node_id: int) -> set[str]:
-        """Return the unsharded stores whose floor a member, their primary, has not acknowledged while this node is not in sync."""
+        """Return the unsharded stores whose flush a member, their primary, has not acknowledged while this node is not in sync."""
         committed, peer = self.ring.committed, self._peers.get(node_id)
         if peer is None or committed.own_id in committed.live:
             return set()
@@ -448,6 +448,7 @@ class RingReplicator(Sink):
             for name, store in self._floors_for(node_id).items()
             if store.floor > max(store.creation_floor, peer.feed.floors.acknowledged.get(name, 0))
             and origin_of(store.floor) != node_id
+            and not is_swap_floor(store.floor)
             and committed.of(name).unsharded
             and committed.of(name).primaries_by(self.replicas_of(store))[0] == node_id
         }
