@@ -232,14 +232,13 @@ class CopyGate:
         if self.is_unannounced(link):
             return False
         report = self._judged(link.node_id)
-        if report is None and self._copies.is_settled:
-            return True
         if report is not None:
             versions = list(versions)
-        is_accepted = report is None or self._accepts(link.node_id, report, name, versions, is_own_write=False)
-        if is_accepted and not self._copies.is_settled:
+            if not self._accepts(link.node_id, report, name, versions, is_own_write=False):
+                return False
+        if not self._copies.is_settled:
             self.arriving(link.node_id, name, versions)
-        return is_accepted
+        return True
 
     def _accepts_stream(self, link: PeerLink, changes: list[tuple[ReplicateData, int]]) -> bool:
         if self.is_unannounced(link):
@@ -298,14 +297,11 @@ class CopyGate:
             or self._merges_if_independent(report, store, b"")
         )
 
-    def _accepts(
-        self, node_id: int, report: Report, name: str, versions: Iterable[tuple[bytes, int]], *, is_own_write: bool
-    ) -> bool:
+    def _accepts(self, node_id: int, report: Report, name: str, versions: list[tuple[bytes, int]], *, is_own_write: bool) -> bool:
         """Discard the stale ones of some versions. Return False if any remain, so that none may be applied."""
         store = self._keyspace.by_name(name, create=True)
         if store is None or store.write_refusal:
             return True
-        versions = list(versions)
         later = {key: stamp for key, stamp in versions if store.is_later(key, stamp)}
         if merges_all_writes(store):
             self._replicate(node_id, store, later)

@@ -266,7 +266,7 @@ class RingReplicator(Sink):
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
-        peer.feed.send_floors(self._floors_for(peer.node_id))
+        peer.feed.send_floors(self.floors_for(peer.node_id))
         self.confirm_in_sync(peer.node_id)
         if not same or peer.feed.overflowed:
             self.on_sync_needed(peer.node_id, same)
@@ -431,29 +431,14 @@ class RingReplicator(Sink):
         """Send a member the floors that it has not acknowledged yet. ``with_all_keys``: it also gets every key that it lacks."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.feed.extended:
-            peer.feed.send_floors(self._floors_for(node_id, with_all_keys=with_all_keys))
+            peer.feed.send_floors(self.floors_for(node_id, with_all_keys=with_all_keys))
             self.poke()
 
     def swap_floors_for(self, node_id: int) -> dict[str, int]:
         """Return the floors of swaps among those that `send_floors` sends, by store."""
-        return {name: store.floor for name, store in self._floors_for(node_id).items() if is_swap_floor(store.floor)}
+        return {name: store.floor for name, store in self.floors_for(node_id).items() if is_swap_floor(store.floor)}
 
-    def unjudged_flushes(self, node_id: int) -> set[str]:
-        """Return the unsharded stores whose flush a member, their primary, has not acknowledged while this node is not in sync."""
-        committed, peer = self.ring.committed, self._peers.get(node_id)
-        if peer is None or committed.own_id in committed.live:
-            return set()
-        return {
-            name
-            for name, store in self._floors_for(node_id).items()
-            if store.floor > max(store.creation_floor, peer.feed.floors.acknowledged.get(name, 0))
-            and origin_of(store.floor) != node_id
-            and not is_swap_floor(store.floor)
-            and committed.of(name).unsharded
-            and committed.of(name).primaries_by(self.replicas_of(store))[0] == node_id
-        }
-
-    def _floors_for(self, node_id: int, *, with_all_keys: bool = False) -> dict[str, Store]:
+    def floors_for(self, node_id: int, *, with_all_keys: bool = False) -> dict[str, Store]:
         """Return the stores whose floors a member gets. Quorum stores have none.
 
         Without the records above it, the floor of a swap would empty a replica. So only replicas send it, to or from the primary.

@@ -105,8 +105,8 @@ class CatchUp:
         self._inputs: _Inputs | None = None
         # By source: the slots still to compare with it, and those of them that are being compared.
         self._missing: dict[int, int] = {}
-        self._jobs: dict[int, SyncJob] = {}  # by source
         self._in_flight: dict[int, int] = {}
+        self._jobs: dict[int, SyncJob] = {}  # the comparisons, by source
         # By node: the slots synced with it since this node got them. `NO_NODE` has the slots without another replica.
         self._in_sync: dict[int, int] = {}
         # The slots of which no replica is in sync.

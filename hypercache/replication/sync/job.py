@@ -10,6 +10,7 @@ from hypercache.backoff import Backoff
 from hypercache.changes.stamps import joined
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
 from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
+from hypercache.replication.sync._floors import AwaitedFloors
 from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_DIFFERING_MAX_COUNT,
     ANTI_ENTROPY_DIGESTS_COUNT,
@@ -30,7 +31,7 @@ from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, SlotDigest, SlotPullResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
@@ -104,6 +105,7 @@ class SyncJob:
         self._urgent = urgent
         self._may_retry = retries
         self._is_repair = False
+        self._floors = AwaitedFloors(anti_entropy, node_id)
         # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
         self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
@@ -165,39 +167,15 @@ class SyncJob:
     # Internals
 
     def _begin(self) -> None:
-        replicator = self._anti_entropy.replicator
-        replicator.send_floors(self.node_id)
+        self._floors.send()
         # Deferred, so that the caller has the job object before it can finish.
-        self._timer = self._anti_entropy.clock.callLater(0, self._await_floors, replicator.swap_floors_for(self.node_id))
+        self._timer = self._anti_entropy.clock.callLater(0, self._await_floors)
 
-    def _await_floors(self, floors: Mapping[str, int]) -> None:
-        """Begin once the member has acknowledged the floors of this node's swaps.
-
-        If a swap was stale, the member has then rewritten its records above that floor. This node would have ignored the old ones.
-        """
-        replicator = self._anti_entropy.replicator
-        peer = replicator.peers.get(self.node_id)
-        acknowledged = floors if peer is None or peer.link is None else peer.feed.floors.acknowledged
-        current = replicator.swap_floors_for(self.node_id)
-        if self._checks_floors() or any(
-            acknowledged.get(name, 0) < min(floor, current.get(name, 0)) for name, floor in floors.items()
-        ):
-            replicator.send_floors(self.node_id)
-            self._timer = self._anti_entropy.clock.callLater(HANDOVER_RETRY_SECONDS, self._await_floors, floors)
+    def _await_floors(self) -> None:
+        if self._floors.delay_start():
+            self._timer = self._anti_entropy.clock.callLater(HANDOVER_RETRY_SECONDS, self._await_floors)
         else:
             self._advance()
-
-    def _checks_floors(self) -> bool:
-        replacer = self._anti_entropy.replacer
-        return replacer is not None and replacer.check_floors(self.node_id)
-
-    def _awaits_flush(self) -> bool:
-        """Return True while the member has yet to judge a flush. Once this node is in sync, it would accept a stale one."""
-        replicator = self._anti_entropy.replicator
-        is_waiting = not replicator.unjudged_flushes(self.node_id).isdisjoint(self.stores)
-        if is_waiting:
-            replicator.send_floors(self.node_id)
-        return is_waiting
 
     def _replaced(self, name: str, slots: Iterable[int]) -> list[int]:
         replacer = self._anti_entropy.replacer
@@ -216,7 +194,7 @@ class SyncJob:
             return
         elif not self._may_retry:
             self._finish(in_sync=False)
-        elif self._retry_pulls or self._retry_chunks or self._checks_floors() or self._awaits_flush():
+        elif self._retry_pulls or self._retry_chunks or self._floors.delay_end(self.stores):
             self._call_later(self._backoff.delay(self._retries), self._retry)
             self._retries += 1
         else:

@@ -379,7 +379,7 @@ class Repair:
     def _replicates_to(self, node_id: int, name: str, slot: int) -> bool:
         """Return True if this node is a slot's primary, and a member holds it. The round may have been planned with a former ring.
 
-        A replica cannot tell whether writes are in flight, so its pull could overtake them and tear its copy.
+        A pull by a replica could overtake writes that are in flight, and tear its copy.
         """
         store, view = self._keyspace.stores.get(name), self._replicator.ring.view.of(name)
         if store is None or view.primaries_by(self._replicator.replicas_of(store))[slot] != view.own_id:
