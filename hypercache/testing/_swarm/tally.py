@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
-from math import inf
+from itertools import islice
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class WriteTally:
             for write in group.writes:
                 if write.is_acknowledged:
                     tally.writes += 1
-                    tally.excusable.update([each.reason.value for each in group.excuses(write) if each.until == inf][:1])
+                    tally.excusable.update(each.value for each in islice(group.reasons_to_lose(write), 1))
         return tally
 
     def __add__(self, other: WriteTally) -> WriteTally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from hypercache.testing._swarm.checks.losses import Reason
@@ -55,6 +56,10 @@ class Workload(ABC):
     def judge_atomicity(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Like `judge`, for the rules that hold only if no part of a transaction may be lost."""
         return iter(())
+
+    def reasons_to_lose(self, write: Request) -> Iterator[Reason]:
+        """Yield the reasons for which a write may be missing at the end."""
+        return (each.reason for each in self.excuses(write) if each.until == inf)
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
         """Yield the excuses for missing a write. By default it changes a value, and does not replace it."""

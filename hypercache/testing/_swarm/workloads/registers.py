@@ -79,6 +79,13 @@ class Register(Workload):
                     kind = "deleted key is back" if write.kind == "delete" else "lost"
                     yield self.violation(kind, f"{read} has {sources[0] if value else 'no value'} after {write}", write)
 
+    def reasons_to_lose(self, write: Request) -> Iterator[Reason]:
+        """Also count a write that one particular older value may undo."""
+        yield from super().reasons_to_lose(write)
+        older = (each for each in self.writes if each.value and each.ended_at < write.sent_at)
+        if self._losses.scenario.has_few_tombstones and any(self._may_undo(each, write) for each in older):
+            yield Reason.NO_TOMBSTONE
+
     def _may_undo(self, source: Request, write: Request) -> bool:
         """Return whether an older value may return, because a write or its successor was a deletion whose tombstone is gone."""
         if not self.is_plain or self.is_evictable:
@@ -106,12 +113,15 @@ class Sessions(Register):
         return self.store.is_async and self._losses.scenario.memory is Memory.EVICTING
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
-        """Yield the excuses. A later EXPIRE at the primary is the last write, and keeps the primary's value."""
+        """Yield the excuses. A later EXPIRE keeps its node's value, if that is the primary or the store has a resolver."""
+        earliest = write.sent_at - self._losses.scenario.skew
+        later = (each for each in self.writes if each.outcome is not Outcome.FAILED and earliest <= each.ended_at)
+        prolongs = [each for each in later if each.kind == "prolong"]
+        if self.store.has_resolver:
+            yield from self._losses.conflicts(self.store, write, [each for each in prolongs if each.reply != 0])
         for excuse in super().excuses(write):
             yield excuse
-            prolongs = (each for each in self.writes if each.kind == "prolong" and each.outcome is not Outcome.FAILED)
-            earliest = write.sent_at - self._losses.scenario.skew
-            if excuse.until < inf and any(earliest <= each.ended_at and each.sent_at <= excuse.until for each in prolongs):
+            if excuse.until < inf and any(each.sent_at <= excuse.until for each in prolongs):
                 yield Excuse(Reason.BOTH_SIDES)
 
     def write(self, value: int) -> Request:
