@@ -241,3 +241,27 @@ def test_only_a_minoritys_plain_key_may_return_without_a_tombstone(difference: s
     requests = [write, request("delete", 15, confirmed=1), read([b"7"])]
     found = verdict("Sessions" if difference == "evictable" else "Register", requests, losses, is_plain=difference != "tagged")
     assert found == ("deleted key is back" if difference else "")
+
+
+@pytest.mark.parametrize(
+    ("store", "cut", "dead", "machine", "expected"),
+    [
+        (SHARDED, ALL_LINKS, {1}, 3, ""),
+        (EXCLUSIVE, ALL_LINKS, {1}, 3, "torn"),
+        (SHARDED, CUT_OFF[3], {1}, 3, "torn"),
+        (SHARDED, ALL_LINKS, set(), 3, "torn"),
+        (SHARDED, ALL_LINKS, {1}, 2, "torn"),
+    ],
+)
+def test_transactions_may_mix_only_if_all_replicas_have_served_alone_and_one_fails(store, cut, dead, machine, expected):
+    losses = losses_after((10, 20, "cut", cut), (20, 30, "dead", dead))
+    requests = [request("rename", 11, 1), request("rename", 11.5, 2, machine=machine), read([b"2", b"1"], 39)]
+    assert verdict("Renames", requests, losses, store) == expected
+
+
+@pytest.mark.parametrize(
+    ("has_resolver", "machine", "expected"), [(True, 1, ""), (True, 2, "deleted key is back"), (False, 1, "deleted key is back")]
+)
+def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_resolver, machine, expected):
+    requests = [request("set", 1, 7), request("delete", 14), request("prolong", 16, machine=machine), read([b"7"])]
+    assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", has_resolver=has_resolver)) == expected

@@ -11,7 +11,7 @@ from hypercache.testing._swarm.checks.timeline import LAG_SECONDS, RECOVERY_SECO
 from hypercache.testing.checker.histories import Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
     from hypercache.testing._swarm.checks.timeline import Outage, Timeline
     from hypercache.testing._swarm.history import Request
@@ -145,6 +145,18 @@ class Losses:
             return True
         may_step_down = outage.may_lose_successor and self.scenario.on_partition == "serve"
         return outage.behind_max + may_step_down >= store.replicas
+
+    def mixed_since(self, store: StoreSpec, writes: Collection[Request]) -> float:
+        """Return when the transactions of two nodes may have been merged, or infinity.
+
+        A node that has served alone is not in sync until its primary has replaced its copy, and that primary may fail first.
+        """
+        for outage in self.timeline.outages if self._merges_plain_keys(store) else ():
+            alone = max(sum(map(each.conditions.is_isolated, each.conditions.nodes)) for each in outage.moments)
+            writers = {each.machine for each in writes if each.outcome is not Outcome.FAILED and self._overlaps(outage, each)}
+            if outage.behind_max and len(writers) > 1 and alone >= store.replicas:
+                return outage.start
+        return inf
 
     def may_elect(self, store: StoreSpec, time: float) -> bool:
         """Return whether a slot may lack a replica in sync at some time."""

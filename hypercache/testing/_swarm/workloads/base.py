@@ -77,6 +77,7 @@ class Workload(ABC):
         for write in self.writes:
             if write.is_acknowledged and write.reply and losses.must_be_refused(self.store, write):
                 yield self.violation("accepted by a minority", str(write), write)
+        mixed_since = losses.mixed_since(self.store, self.writes)
         # The last read comes first, so that a report shows whether the damage is permanent.
         for read in reversed([each for each in self.reads if each.is_acknowledged]):
             if losses.may_be_stale(self.store, read):
@@ -88,7 +89,7 @@ class Workload(ABC):
                 if write.may_precede(read)
             }
             required = [each for each in reasons if each.ended_at < read.sent_at and not reasons[each]]
-            if not any(reason in _TEARING for each in reasons.values() for reason in each):
+            if read.ended_at < mixed_since and not any(reason in _TEARING for each in reasons.values() for reason in each):
                 yield from self.judge_atomicity(read, required)
             yield from self.judge(read, required)
 
