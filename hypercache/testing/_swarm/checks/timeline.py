@@ -69,7 +69,7 @@ class Outage:
     moments: list[Moment] = field(default_factory=list)
     crashed: set[int] = field(default_factory=set)  # the nodes that may have lost their last writes in a restart
     emptied: set[int] = field(default_factory=set)  # those that may have lost older writes too
-    has_restart: bool = False
+    has_restart: bool = False  # or a removal: that node does not return with its writes either
     has_partition: bool = False  # a pause counts, because the node returns with its data
     lacks_majority: bool = False  # at some time
     # A partition without a majority, a failover and another failure came in a row. A node with a branch steps down in the failover.
@@ -132,8 +132,9 @@ class Timeline:
             before = outage.moments[-1]
             was_failing_over = bool(before.behind) and before.separated == before.failed
             outage.may_lose_successor |= was_failing_over and not moment.failed <= before.behind
+        removed = outage.moments[-1].behind - conditions.nodes if outage.moments else ()
         outage.moments.append(moment)
-        outage.has_restart |= bool(conditions.dead or conditions.stopped)
+        outage.has_restart |= bool(conditions.dead or conditions.stopped or removed)
         outage.has_partition |= bool(conditions.cut or conditions.paused)
         outage.lacks_majority |= not has_majority
         outage.behind_max = max(outage.behind_max, len(moment.behind))
