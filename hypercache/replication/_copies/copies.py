@@ -215,6 +215,16 @@ class Copies:
             found |= without(each.unattached & each.placement.comparable, served)
         return found
 
+    def not_awaited(self, node_id: int, store: str, slots: int) -> int:
+        """Return those of a store's slots in which a handover needs nothing from a member."""
+        report, handover = self.reports.by_node.get(node_id), self._groups.of(store).handover
+        if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
+            return 0
+        if not self.stores or self._is_failover_due(node_id) or (node_id in self.step_downs and handover.needs_response(node_id)):
+            return 0
+        others = [each.copies.of(store) for each in self.reports.reachable()]
+        return self.of(store).not_awaited(report.copies.of(store), others, slots)
+
     def names_of(self, entry: str) -> list[str]:
         """Return the stores that an entry of `stores` stands for."""
         return [entry] if entry else [name for name in self._anti_entropy.store_names() if name not in self.stores]
@@ -298,7 +308,8 @@ class Copies:
         self._split_off(report.copies.names)
         for name, each in self.stores.items():
             if omitted.isdisjoint(self.names_of(name)):
-                each.compared(job.node_id, report.copies.of(name), slots)
+                excused = reduce(or_, (job.excused.get(store, 0) for store in self.names_of(name)), 0)
+                each.compared(job.node_id, report.copies.of(name), without(slots, excused))
         self.refresh(is_urgent=False)
 
     def _on_report(self, node_id: int) -> None:
@@ -451,16 +462,11 @@ class Copies:
 
     def _excuse(self, group: str) -> None:
         """Stop waiting for the members whose copies have nothing that counts."""
-        handover, reports = self._groups.of(group).handover, self.reports.by_node
+        handover = self._groups.of(group).handover
         for node_id, awaited in handover.by_source().items():
-            report, slots = reports.get(node_id), awaited
-            if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
-                continue
-            if self._is_failover_due(node_id) or (node_id in self.step_downs and handover.needs_response(node_id)):
-                continue
-            for name, each in self._of_group(group):
-                others = [other.copies.of(name) for other in self.reports.reachable()]
-                slots = each.not_awaited(report.copies.of(name), others, slots)
+            slots = awaited
+            for name, _ in self._of_group(group):
+                slots = self.not_awaited(node_id, name, slots)
             handover.excuse(node_id, slots)
 
     def _log_election(self, entry: str, copies: StoreCopies, elected: int, empty: int) -> None:

@@ -86,6 +86,10 @@ class Replacement:
         store = self._keyspace.stores.get(name)
         return 0 if store is None else self._copies.replaced_by(node_id, store)
 
+    def not_awaited(self, node_id: int, name: str, slots: int) -> int:
+        """See `Replacer`."""
+        return self._copies.not_awaited(node_id, name, slots)
+
     # Keys
 
     def replace(

@@ -52,6 +52,9 @@ class Replacer(Protocol):
     def replaced_slots(self, node_id: int, name: str) -> int:
         """Return the slots of a store in which a member is such a primary (`hypercache.slots.slots_in`)."""
 
+    def not_awaited(self, node_id: int, name: str, slots: int) -> int:
+        """Return those of a store's slots in which this node, their new primary, will replace a member's copy."""
+
     def replace(
         self,
         node_id: int,
@@ -81,6 +84,7 @@ class SyncJob:
     Attributes:
         stores: the stores to compare.
         slot_set: the slots to compare (`hypercache.slots.slots_in`).
+        excused: by store, those that a handover has left out.
         pulled: number of slots that differed and are now in sync.
         has_skipped: whether the member has not got the records of some slot, because it did not hold it.
         over: whether the job has ended.
@@ -98,6 +102,7 @@ class SyncJob:
         self.node_id = node_id
         self.stores: tuple[str, ...] = ()
         self.slot_set = 0
+        self.excused: dict[str, int] = {}
         self.pulled = 0
         self.has_skipped = self.over = False
         self._anti_entropy = anti_entropy
@@ -226,8 +231,12 @@ class SyncJob:
 
     def _retry(self) -> None:
         again, self._retry_pulls = self._retry_pulls, []
+        replacer = self._anti_entropy.replacer if self._urgent else None
         for name, slots in again:
-            self._pulls.add(name, slots)
+            # A handover covers several stores, and this node refuses the records of those in which it does not await the member.
+            excused = 0 if replacer is None else replacer.not_awaited(self.node_id, name, flags_of(slots))
+            self.excused[name] = self.excused.get(name, 0) | excused
+            self._pulls.add(name, slots_in(flags_of(slots) ^ excused) if excused else slots)
         chunks, self._retry_chunks = self._retry_chunks, []
         self._chunks.extend(chunks)
         self._advance()

@@ -674,3 +674,20 @@ def test_a_stale_version_is_refused_if_a_discard_displaces_its_tombstone() -> No
         assert gate.accepts(link, "default", [first])
         assert not gate.accepts(link, "default", [first, second])
     assert store.is_later(*first)
+
+
+def test_a_handover_leaves_out_the_store_that_the_old_primary_has_only_served_alone() -> None:
+    bank = Bank("off")
+    bank.kill(bank.third)
+    await_agreement(bank, bank.third)
+    unclean = unclean_slots(bank)
+    with patch.object(Handover, "_on_response"):
+        bank.client(bank.first).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", "on")
+        bank.wait(lambda: not bank.node(bank.second).sharding.ring.view.of("default").unsharded)
+        key = f"{{{tag_of(bank, bank.second)}}}"
+        cut_off(bank, bank.second)
+        bank.run(2.0)
+    assert bank.ask(bank.second, "SET", key, "stale") == b"OK"
+    settle(bank)
+    await_in_sync(bank, bank.first, bank.second)
+    assert (unclean, bank.ask(bank.first, "GET", key)) == (set(), None)
