@@ -254,6 +254,30 @@ def test_queued_plain_keys_return_after_a_restart_while_the_tier_is_away(options
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("limit", ["memory.maxmemory=64mb", "replication.tombstones_max=2"])
+def test_a_queued_write_does_not_replace_a_later_one_that_only_the_absent_tier_has(limit: str) -> None:
+    cluster, old = with_confirmed(b"k", limit, "replication.outbox=2")
+    others = cut_off(cluster, old)
+    assert cluster.ask(old, "SET", "k", "earlier") == b"OK"
+    wait_until_down(cluster, old)
+    assert cluster.ask(others[0], "SET", "k", "later") == b"OK"
+    for number in range(8):
+        assert (cluster.ask(others[0], "SET", number, 1), cluster.ask(others[0], "DEL", number)) == (b"OK", 1)
+        cluster.run(1.0)
+    assert cluster.stored(b"k") == b"later"
+    stores = [cluster.node(number).keyspace.stores["default"] for number in others]
+    for store in stores:
+        # As after an eviction whose marker was dropped.
+        store.table.delete(b"k")
+    cluster.heal()
+    cluster.partition(list(cluster.world.hosts), [cluster.storage.number])
+    cluster.run(10.0)
+    assert not any(store.contains(b"k") for store in stores)
+    recover(cluster)
+    assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"later"
+
+
+@pytest.mark.medium
 def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
     key = b"{t}k"
     cluster, old = with_confirmed(key)

@@ -49,10 +49,21 @@ class OfferHandler:
         keys = [each.key for each in offer.writes]
         if store is None or store.backing is None or not all(self._gate.serves(store.name, slot_of(key)) for key in keys):
             return self._decide(context, offer)
-        # If the storage tier is away, the memory decides. The member could not get in sync otherwise.
+
+        def on_loaded(is_loaded: bool) -> Message:
+            if not is_loaded and any(self._may_be_evicted(store, each) for each in offer.writes):
+                return _NOT_NOW
+            return self._decide(context, offer)
+
         loaded: Deferred[bool] = Deferred()
         store.backing.load(keys, loaded.callback)
-        return loaded.addCallback(lambda _: self._decide(context, offer))
+        return loaded.addCallback(on_loaded)
+
+    def _may_be_evicted(self, store: Store, write: OfferedWrite) -> bool:
+        """Return whether only the storage tier may have a later version of an offered key."""
+        if store.last_stamp(write.key):
+            return False
+        return bool(self._keyspace.maxmemory or store.maxmemory) or _stamp(write) <= store.latest_lost_tombstone
 
     def _decide(self, context: PeerContext, offer: Offer) -> Message:
         gate, name, floor = self._gate, offer.store, int.from_bytes(offer.floor)
