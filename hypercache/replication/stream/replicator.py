@@ -785,9 +785,8 @@ class RingReplicator(Sink):
                 del self._peers[node_id]
             elif not peer.feed.is_in_sync:
                 peer.feed.checks_keys = True
-                if node_id in new.live and node_id not in old.live:
-                    # It may have refused changes until now, and cannot be promoted before its next unit.
-                    peer.feed.retry_now(self._now_ms())
+                # It may have refused changes because of the old ring. A failover or a promotion waits for those behind them.
+                peer.feed.retry_now(self._now_ms())
         committed = self.ring.committed
         was_in_sync, self._is_in_sync = self._is_in_sync, committed.own_id in committed.live
         if self._is_in_sync and not was_in_sync:

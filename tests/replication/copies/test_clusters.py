@@ -691,3 +691,17 @@ def test_a_handover_leaves_out_the_store_that_the_old_primary_has_only_served_al
     settle(bank)
     await_in_sync(bank, bank.first, bank.second)
     assert (unclean, bank.ask(bank.first, "GET", key)) == (set(), None)
+
+
+def test_a_change_of_the_ring_ends_the_back_off_after_refusals() -> None:
+    """A failover waits only 1 s for the units behind the refused changes."""
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    key, feed = cluster.key_of(1), cluster.node(1).sharding.replication.replicator.feeds[2]
+    with patch.object(cluster.node(2).sharding.replication.gate, "is_unannounced", lambda link: link.node_id == 1):
+        cluster.node(2).sharding.replication.inbound.by_node[1].screened = True
+        assert cluster.ask(1, "SET", key, "v") == b"OK"
+        cluster.wait(lambda: feed.retry_at_ms > 1000 * (cluster.world.hosts[1].wall() + 3))
+    cluster.kill(3)
+    cluster.wait(lambda: not cluster.state.members[3].is_alive)
+    cluster.run(0.1)
+    assert cluster.node(2).keyspace.stores["default"].peek(key) == b"v"
