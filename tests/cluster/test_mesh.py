@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from itertools import permutations
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import pytest
 import xxhash
+from twisted.internet.defer import ensureDeferred
 
 from hypercache.cluster.links.dialer import Reconnector
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, VNODES_COUNT
+from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import HashRingUpdate, Heartbeat, Hello, NodeJoinRequest, NodeJoinResponse, RingNode
 from tests.cluster.network import Network, RawPeer, connect_raw
@@ -84,6 +87,22 @@ def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: 
     smaller, larger = sorted((one, two), key=lambda node: node.identity.node_id)
     assert smaller.membership.links()[0].dialled
     assert not larger.membership.links()[0].dialled
+
+
+def test_a_replaced_link_that_is_still_closing_does_not_delay_the_next_one(net: Network) -> None:
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
+    net.until(lambda: is_mesh(one, two))
+    (first,) = two.membership.links()
+    assert first.dialled
+    net.run(0.1 - net.clock.seconds() % 0.1)
+    # It waits for a slow request. Its replacement comes and goes between two of the connector's checks, at every 0.1 s.
+    with patch.object(GracefulShutdown, "check"):
+        with patch.object(one.membership, "admit", lambda link, *_: link.lose("cancelled")):
+            dial = one.membership._connector.link_through(None, one.membership.member(two.identity.node_id))
+            ensureDeferred(dial).addErrback(lambda _: None)
+            net.until(lambda: first.shutdown.is_received and not two.linked())
+        net.until(lambda: [link.usable for link in (*one.membership.links(), *two.membership.links())] == [True, True], 0.5)
 
 
 def test_own_address_and_aliases_of_linked_nodes_are_not_redialled(net: Network) -> None:

@@ -103,8 +103,8 @@ class Connector:
         targets = {} if self._membership.identity.duplicate else self._targets()
         linked = set(self._membership.links())
         for address, reconnector in list(self._reconnectors.items()):
-            if address not in targets and reconnector.link not in linked:
-                # The node has an inbound link, changed its address, or was removed.
+            if reconnector.link not in linked and (address not in targets or reconnector.link is not None):
+                # The node has an inbound link, changed its address, or was removed. Or the link was replaced and is still closing.
                 del self._reconnectors[address]
                 reconnector.stop()
         # Dial one address per node at a time: two links to the same node would replace each other.
