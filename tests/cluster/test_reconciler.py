@@ -223,6 +223,15 @@ def test_suspicions_are_repeated_and_then_cleared_once() -> None:
     assert net.leader.reconciler.suspicions() == {}
 
 
+def test_a_suspicion_is_withdrawn_as_soon_as_traffic_resumes() -> None:
+    net = three()
+    node = net.nodes[2]
+    net.mute.add(3)
+    net.until(lambda: node.sent)
+    node.reconciler.traffic_resumed(3)
+    assert (node.reconciler.suspects, node.sent[-2:]) == (set(), [(1, Suspicion((SuspectedNode(3),))), (1, Suspicion(()))])
+
+
 def test_suspicion_expires_unless_repeated() -> None:
     net = three()
     net.leader.reconciler.suspected(2, Suspicion((SuspectedNode(3),)))

@@ -270,11 +270,17 @@ class Reconciler:
         self._is_cut_off = is_cut_off
 
     def traffic_resumed(self, node_id: int) -> None:
-        """Stop suspecting a member at once if this node is cut off. It would run the member's commands on the minority's data."""
-        if self._is_cut_off and node_id in self.suspects:
+        """Stop suspecting a member at once, so that no leader marks it down for an outage that has ended.
+
+        The promises to an unfenced member must end. But a node that is cut off would run its commands on the minority's data.
+        """
+        member = self._state().members.get(node_id)
+        if node_id in self.suspects and (self._is_cut_off or member is None or not member.unfenced_since):
             self._detector.record_arrival(node_id, self._clock.seconds())
             self.suspects -= {node_id}
             self.suspects_changed(self.suspects)
+            if not self._leads:
+                self._report_suspects()
 
     def phi(self, node_id: int) -> float:
         """Return a member's phi from the failure detector."""
