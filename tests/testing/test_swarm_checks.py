@@ -243,6 +243,12 @@ def test_only_a_minoritys_plain_key_may_return_without_a_tombstone(difference: s
     assert found == ("deleted key is back" if difference else "")
 
 
+@pytest.mark.parametrize(("has_few_tombstones", "expected"), [(True, ""), (False, "lost")])
+def test_a_minoritys_write_is_lost_with_the_tombstone_of_its_deletion(has_few_tombstones: bool, expected: str) -> None:
+    requests = [SET, request("set", 14, 8, machine=1), request("delete", 15, machine=1), read([b"7"])]
+    assert verdict("Register", requests, losses_after(CUT_OFF, has_few_tombstones=has_few_tombstones), is_plain=True) == expected
+
+
 @pytest.mark.parametrize(
     ("store", "cut", "dead", "machine", "expected"),
     [

@@ -61,6 +61,10 @@ class Register(Workload):
     def excuses(self, write: Request) -> Iterator[Excuse]:
         """Yield the excuses. A conflict is none, because the last write wins."""
         is_independent = self.is_plain and write.kind == "set" and not self.is_evictable
+        if self._losses.scenario.has_few_tombstones:
+            # A minority cannot offer a key that it has deleted since, once that tombstone is gone.
+            applied = (each for each in self._deletions_from(write) if each.outcome is not Outcome.FAILED)
+            is_independent &= not any(map(self._losses.is_exposed, applied))
         yield from self._losses.excuses(self.store, write, is_independent=is_independent)
         # A value that returns after a deletion also undoes the writes in between.
         yield from self._losses.revivals(self.store, write, self._deletions_from(write))
