@@ -345,6 +345,7 @@ class Replication:
 
     def maintain(self) -> None:
         """Do the periodic checks. Call it several times per second."""
+        self.replicator.send_settled()
         self.own_writes.maintain()
         self._full_caches.update()
         self._full_replicas.maintain()

@@ -594,6 +594,14 @@ class RingReplicator(Sink):
             return positions
         return positions[0], self._acknowledged(positions[0] - 1, feed)
 
+    def send_settled(self) -> None:
+        """Send that position again once no member lacks a change. An idle stream has no later unit. Call it periodically."""
+        last = self.position.last
+        for node_id, peer in self._peers.items():
+            feed = peer.feed
+            if isinstance(feed, UnitFeed) and feed.lacks_settled and peer.usable and self._acknowledged(last, feed) == last:
+                self.confirm_in_sync(node_id)
+
     def dropped(self, store: Store) -> None:
         """Note the members that have keys queued under an earlier ring (`Sink`)."""
         self._queued_before_drop = {node_id for node_id, peer in self._peers.items() if peer.feed.checks_keys}

@@ -55,6 +55,7 @@ class UnitFeed(Feed):
         supported: whether the member's release accepts units.
         frame_bytes: the largest payload that the link does not fragment.
         fallbacks: how often a unit was impossible.
+        lacks_settled: whether the member's backlog may begin after the settled position that it has been sent.
     """
 
     def __init__(self, stores: Mapping[str, Store], begun: Callable[[], bytes] = bytes, **options: Any) -> None:
@@ -62,6 +63,7 @@ class UnitFeed(Feed):
         self.supported = False
         self.frame_bytes = self.framer.max_frame
         self.fallbacks = 0
+        self.lacks_settled = False
         self._stores = stores
         self._begun = begun
         self._mode = _Mode.UNITS
@@ -333,6 +335,8 @@ class UnitFeed(Feed):
             return
         if not (unit.keys or unit.floors):
             self._last_empty = position, self._last_with_changes
+        if self.may_be_torn:
+            self.lacks_settled = settled < position - 1
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
 
     def _may_batch(self) -> bool:

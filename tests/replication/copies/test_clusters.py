@@ -638,6 +638,21 @@ def test_the_backlog_of_a_replica_that_was_torn_covers_the_idle_replicas():
     assert stream.backlog.covers(bank.node(bank.third).sharding.replication.inbound.by_node[bank.first].position)
 
 
+def test_that_backlog_also_covers_a_replica_that_had_yet_to_acknowledge_a_change():
+    bank = Bank("on")
+    replicator = bank.node(bank.first).sharding.replication.replicator
+    torn, other = (bank.node(each).sharding.replication.inbound.by_node[bank.first] for each in (bank.second, bank.third))
+    bank.slow_down(0.2, [bank.first], [bank.third])
+    replicator.feeds[bank.third].resend("default", [bank.accounts[0].encode()])
+    replicator.poke()
+    bank.run(0.01)
+    replicator.next_round()
+    torn.torn = True
+    replicator.confirm_in_sync(bank.second)
+    bank.run(1.0)
+    assert torn.backlog.covers(other.position)
+
+
 @pytest.mark.parametrize("is_copying", [False, True])
 def test_copied_records_tear_a_copy_that_has_begun_to_follow_another_member(is_copying) -> None:
     cluster = SimulatedCluster(3)
