@@ -23,6 +23,8 @@ MEMORY_STEP_MAX_BYTES: Final = 2 * MIB
 
 ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 HANDOVER_MAX_SECONDS: Final = 3.0
+# A failed member is marked down within so many times `cluster.failover_after`, also after an election.
+MARK_DOWN_SUSPICIONS_COUNT: Final = 2.5
 
 # A node expects a failover of its slots after a silence of this share of `cluster.failover_after`.
 OFFER_SILENCE_SHARE: Final = 0.75

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -207,6 +208,7 @@ class Keyspace:
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms
         store.level, store.replicas, store.expires_alone = level, replicas, level != QUORUM
+        store.protect_tombstones(0 if level == QUORUM else inf)
         store.apply_flush(floor)
         store.conflict_resolver = conflict_resolver
         self._set_refusal(store)

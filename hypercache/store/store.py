@@ -594,6 +594,10 @@ class Store:
             stamp = tombstones.floors[slot]
         return stamp if stamp > self.floor else 0
 
+    def protect_tombstones(self, after: float) -> None:
+        """Keep the tombstones with a stamp later than ``after`` even beyond their limit and in a full memory."""
+        self._tombstones.protected_after = after
+
     def follow_queue(self, is_queued: Callable[[bytes], bool]) -> None:
         """Define `is_queued`. No limit drops such a key's tombstone, without which a new primary could not discard the deletion."""
         self._tombstones.is_needed = is_queued

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import pairwise, product
 from unittest.mock import patch
 
 import pytest
@@ -147,3 +147,35 @@ def test_slots_may_move_during_the_sweep_of_blocked_clients():
     # One sweep follows at once, and then they are periodic again.
     assert [later - earlier > 0.1 for earlier, later in pairwise(checked)] == [False, True, True]
     assert (cluster.ask(1, "RPUSH", "jobs", "a"), cluster.wait_reply(replies)) == (1, [b"jobs", b"a"])
+
+
+def test_a_quorum_replica_that_has_missed_deletions_brings_no_key_back_in_a_takeover():
+    cluster = with_quorum_store("replication.tombstones_max=2")
+    store = cluster.node(2).keyspace.stores["safe"]
+    cluster.run(15.0)
+    cut_off(cluster, 3)
+    cluster.wait(lambda: not cluster.state.members[3].is_alive)
+    assert [cluster.client(2, "safe").ask("DEL", key) for key in KEYS] == [1] * len(KEYS)
+    cluster.run(15.0)
+    cluster.kill(1)
+    cluster.heal()
+    cluster.wait(lambda: cluster.state.members[3].may_be_primary)
+    assert cluster.client(2, "safe").ask("MGET", *KEYS) == [None] * len(KEYS)
+    # As in a full memory.
+    assert not store.shed_tombstones()
+    cluster.start(1)
+    settle(cluster)
+    cluster.run(15.0)
+    assert store.shed_tombstones()
+
+
+def test_healthy_nodes_do_not_step_down_for_two_failed_replicas_of_a_quorum_store():
+    cluster = SimulatedCluster(5)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "safe", "LEVEL", "quorum") == b"OK"
+    cluster.run(1.0)
+    cluster.partition([4, 5], [1, 2, 3])
+    for healthy, failed in product((1, 2, 3), (4, 5)):
+        cluster.world.wires.reset(healthy, failed)
+    version = cluster.state.ring_version
+    cluster.run(5.0)
+    assert (cluster.node(1).sharding.ring.committed.live, cluster.state.ring_version) == ({1, 2, 3}, version + 2)

@@ -165,7 +165,7 @@ def unfinished_handover(monkeypatch):
 
 def test_handover_that_times_out_causes_a_full_copy(monkeypatch):
     monkeypatch.setattr("hypercache.replication.sync.handover.HANDOVER_MAX_SECONDS", 0.5)
-    monkeypatch.setattr("hypercache.replication.sync.handover._SUSPICIONS_COUNT", 0)
+    monkeypatch.setattr("hypercache.replication.sync.handover.MARK_DOWN_SUSPICIONS_COUNT", 0)
     cluster, replica = unfinished_handover(monkeypatch)
     cluster.wait(lambda: replica.full_copies == 2, 2)
 

@@ -76,6 +76,9 @@ class RecoverableStore(Protocol):
     def discard_all(self) -> None:
         """Reset the store to its initial, empty state."""
 
+    def protect_tombstones(self, after: float) -> None:
+        """Keep the tombstones with a later stamp beyond their limit."""
+
     def is_later(self, key: bytes, stamp: int) -> bool:
         """Return whether a stamp is later than the local version."""
 
@@ -553,6 +556,7 @@ class StoreRecovery:
             self.copies = copies
             self.records -= 1
         elif levels is not None:
+            store.protect_tombstones(0)
             self.levels.setdefault(message.store, RecoveredEpochs(store.created, {})).slots.update(levels)
         else:
             raise BadRecord(offset, "a command that is not valid in a store's log", checksum_ok=True)

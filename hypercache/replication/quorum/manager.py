@@ -25,13 +25,14 @@ from hypercache.limits import (
 )
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.replication._limits import MARK_DOWN_SUSPICIONS_COUNT
 from hypercache.replication.quorum._limits import (
     QUORUM_HELD_MAX_COUNT,
     QUORUM_HELD_SECONDS,
     QUORUM_PLAN_SECONDS,
     QUORUM_TICK_SECONDS,
-    QUORUM_WHOLE_SECONDS,
 )
+from hypercache.replication.quorum._tombstones import TombstoneKeeper
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.model.leases import Durations, Lease
@@ -81,6 +82,7 @@ class QuorumStores(Sink):
         timeout: how long a client may wait for a majority, in seconds.
         outbox_max: maximum number of queued keys per replica and store.
         value_max: maximum value size in bytes. A record must fit in one message.
+        failover_after: this node's ``cluster.failover_after``, in seconds.
 
     Attributes:
         own_id: this node's id.
@@ -113,6 +115,7 @@ class QuorumStores(Sink):
         value_max: int = TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES,
         persistence: QuorumPersistence | None = None,
         replay: Replay | None = None,
+        failover_after: float = 0.0,
     ) -> None:
         self.own_id = ring.own_id
         self.version = 0
@@ -134,6 +137,7 @@ class QuorumStores(Sink):
         self._link_to = link_to
         self._clock = clock
         self._lease_seconds = lease
+        self._mark_down_seconds = max(lease, MARK_DOWN_SUSPICIONS_COUNT * failover_after)
         self._timeout = timeout
         self._outbox_max = outbox_max
         self._guards: dict[str, QuorumGuard] = {}
@@ -143,8 +147,7 @@ class QuorumStores(Sink):
         self._deferred: list[tuple[float, Any, int, Any, Deferred[Any]]] = []
         # Since when this node has been cut off from the majority of one of its slots; None if it is not.
         self._cut_off_since: float | None = None
-        # Since when all nodes of the ring have been up and in sync; None if one is not.
-        self._all_up_since: float | None = None
+        self._tombstones = TombstoneKeeper(2 * self._mark_down_seconds)
         self._encoder = EncodingQueue(clock)
         self._send_scheduled = False
         self._watching = False
@@ -485,7 +488,7 @@ class QuorumStores(Sink):
             return
         now = self.seconds()
         self._check_links()
-        self._update_tombstone_collection(now)
+        self._tombstones.update([each.store for each in self.stores.values()], self._ring.committed, now)
         has_majorities, cut_off = self._reach()
         if has_majorities != self.has_majorities:
             self.has_majorities = has_majorities
@@ -541,17 +544,6 @@ class QuorumStores(Sink):
         ]
         return not lacking, any(self.own_id in nodes and is_majority(up - {self.own_id}, nodes) for nodes in lacking)
 
-    def _update_tombstone_collection(self, now: float) -> None:
-        """Collect tombstones only while all nodes are up. A returning node could otherwise resurrect a deleted record."""
-        view = self._ring.committed
-        if not view.live.issuperset((view.own_id, *view.other_nodes())):
-            self._all_up_since = None
-        elif self._all_up_since is None:
-            self._all_up_since = now
-        forgets = self._all_up_since is not None and now - self._all_up_since >= QUORUM_WHOLE_SECONDS
-        for quorum_store in self.stores.values():
-            quorum_store.store.forgets = forgets
-
     def _check_links(self) -> None:
         for node_id in self._ring.committed.other_nodes():
             link = self._link_to(node_id)
@@ -579,8 +571,8 @@ class QuorumStores(Sink):
     # Status
 
     def can_reach_majority(self) -> bool:
-        """Return False if this node has lacked a slot's majority for a full lease duration and should not be a primary."""
-        return self._cut_off_since is None or self.seconds() - self._cut_off_since < self._lease_seconds
+        """Return False if this node has lacked a slot's majority for longer than it takes to mark a failed member down."""
+        return self._cut_off_since is None or self.seconds() - self._cut_off_since < self._mark_down_seconds
 
     def is_in_sync(self) -> bool:
         """Return True if this boot has caught up on all its slots that other nodes serve."""

@@ -37,7 +37,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state._holders import Holders
 from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
-from hypercache.replication._limits import HANDOVER_MAX_SECONDS
+from hypercache.replication._limits import HANDOVER_MAX_SECONDS, MARK_DOWN_SUSPICIONS_COUNT
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
 from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in, unfinished_in
 from hypercache.ring import NO_NODE
@@ -62,9 +62,6 @@ if TYPE_CHECKING:
 _log = Logger()
 _SLOTS_PER_BATCH: Final = 1024
 """Slots per comparison. Each batch is served as soon as it is in sync."""
-
-_SUSPICIONS_COUNT: Final = 2.5
-"""The wait lasts at least so many suspicion timeouts, so that a failed node is marked down first, also after an election."""
 
 
 class Handover:
@@ -360,7 +357,7 @@ class Handover:
             self._timeouts[source].reset(self._max_seconds(source))
 
     def _max_seconds(self, source: int) -> float:
-        return max(HANDOVER_MAX_SECONDS, _SUSPICIONS_COUNT * self._suspicion_seconds(source))
+        return max(HANDOVER_MAX_SECONDS, MARK_DOWN_SUSPICIONS_COUNT * self._suspicion_seconds(source))
 
     def _time_out(self, source: int, pulled: int, records: int) -> None:
         """End the wait for an old primary, unless it is busy or the job has made progress.

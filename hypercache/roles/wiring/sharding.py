@@ -142,6 +142,7 @@ class ShardingWiring(DataPlane):
             outbox_max=settings.replication.outbox,
             persistence=epochs,
             replay=replay,
+            failover_after=settings.cluster.failover_seconds,
         )
         gate_slots(self.serving, self.ring, self.handover)
         self.partition_fence: PartitionFence = PartitionFence(

@@ -528,3 +528,14 @@ def test_the_logged_evictions_of_a_full_node_displace_no_keys_after_a_restart(mo
     again = node.again(*LOG, disk=copied(node.disk))
     assert (again.store.count, again.keyspace.used_bytes() <= limit) == (node.store.count, True)
     assert (again.store.tombstone(b"4999") > 0, again.store.tombstone(b"0"), again.store.tombstones_lost) == (True, 0, 0)
+
+
+@pytest.mark.parametrize("has_epochs", [False, True])
+def test_a_store_with_synced_epochs_loads_tombstones_beyond_the_limit(has_epochs: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.persistence.stores.nodes.Keyspace", lambda **options: Keyspace(tombstones_max=2, **options))
+    batch = Batch()
+    if has_epochs:
+        batch.levels(b"default", {0: 5}, stamp_of(1))
+    for number in range(5):
+        batch.delete(b"default", b"%d" % number, stamp_of(2 + number))
+    assert recovered_from(batch).store.tombstones == (5 if has_epochs else 2)

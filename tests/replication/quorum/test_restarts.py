@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.internet.defer import ensureDeferred
 
-from hypercache.replication.quorum import manager
+from hypercache.replication.quorum import _tombstones
 from hypercache.resp.definitions import StoreRequest
 from hypercache.roles.process.step_down import hand_over
 from hypercache.slots import SLOTS
@@ -100,7 +100,7 @@ def test_node_with_an_uncommitted_boot_cannot_create_a_store(net: Network) -> No
 
 
 def test_tombstones_are_kept_while_a_node_is_down(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manager, "QUORUM_WHOLE_SECONDS", 1.0)
+    monkeypatch.setattr(_tombstones, "QUORUM_WHOLE_SECONDS", 1.0)
     cluster = QuorumGroup(net)
     cluster.make()
     parts = [node.part.store for node in cluster.nodes]
