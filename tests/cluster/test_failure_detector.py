@@ -135,6 +135,11 @@ def test_downtime_is_excluded_from_the_interval_statistics() -> None:
     assert detection_seconds(subject, last) < 4.0
 
 
+def test_the_wait_for_the_first_heartbeat_is_excluded_too() -> None:
+    subject = detector()
+    assert detection_seconds(subject, beat(subject, 6, start=2.5)) < 3.0
+
+
 def test_sampled_arrivals_give_the_same_detection_time() -> None:
     subject, exact = detector(), detector()
     rng = random.Random(4)

@@ -77,6 +77,18 @@ def test_a_node_does_not_step_down_for_members_whose_failure_is_not_recorded(fau
     )
 
 
+def test_the_last_reachable_member_in_sync_does_not_step_down():
+    cluster = SimulatedCluster(3)
+    cluster.node(2).sharding.is_in_sync = bool
+    cluster.world.log.append(MemberLevel(2, 1, level=False))
+    cluster.run(0.1)
+    reconciler = cluster.node(1).control._reconciler
+    reconciler.is_fit = bool
+    assert reconciler._own_update(cluster.state) == MemberLevel(1, 1, level=False, version=cluster.state.ring_version)
+    reconciler.suspects = frozenset((3,))
+    assert reconciler._own_update(cluster.state) is None
+
+
 @pytest.mark.parametrize("store", ["default", "safe"])
 def test_a_flush_that_has_begun_is_not_reported_as_refused(store):
     cluster = with_quorum_store("cluster.sharding=on", "cluster.forward_timeout=0.5")

@@ -442,7 +442,7 @@ class Reconciler:
         return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
 
     def _has_successors(self, state: ControlState) -> bool:
-        """Return True if other members are in sync. The leader first gets time to record the failures and restarts of an outage.
+        """Return True if a reachable member is in sync. The leader first gets time to record the failures of an outage.
 
         Otherwise a dead or empty member would count as the last one that was in sync.
         """
@@ -450,7 +450,8 @@ class Reconciler:
         if any(each.node_id in others and each.boot > state.members[each.node_id].boot for each in self._linked_members()):
             return False
         is_early = self._lacks_majority(state) or self._clock.seconds() < self._suspicions_count_from + SUSPICION_REPORT_SECONDS
-        return bool(others) and not (is_early and others & self._unreachable())
+        unreachable = others & self._unreachable()
+        return others != unreachable and not (is_early and unreachable)
 
     def _unreachable(self) -> frozenset[int]:
         return self.suspects.union(self._closed_ports())

@@ -102,8 +102,8 @@ class FailureDetector:
         interval = now - arrivals.sampled
         # Do not sample dense traffic: it does not predict how long an idle node stays silent.
         if interval >= self._interval / 2:
-            # Do not sample an outage either.
-            if self.phi(node, now) < self._threshold:
+            # Do not sample an outage either, or the wait for the first link.
+            if arrivals.has_arrived and self.phi(node, now) < self._threshold:
                 arrivals.add(max(interval, self._interval))
             arrivals.sampled = now
         arrivals.last, arrivals.has_arrived = now, True
