@@ -170,7 +170,7 @@ class CopyGate:
             return False
         copies, slot = self._copies.of(store.name), slot_of(key)
         own, primary = copies.table.at(slot), copies.placement.primary(slot)
-        if own.role is Role.BRANCH and node_id != primary:
+        if own.role is Role.BRANCH and (node_id != primary or self._failover.pending):
             return True
         own_id = self._ring.committed.own_id
         if own.is_attached:

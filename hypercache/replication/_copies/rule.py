@@ -70,7 +70,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
 
     def awaits(self, other: Copy, known: Iterable[Copy]) -> bool:
         """Return True if this copy needs another one's writes before it serves. ``known`` are all copies that it can reach."""
-        if self.role is Role.FOLLOWER:
+        if self.role in (Role.FOLLOWER, Role.BRANCH):
             return self.accepts_writes_of(other)
         if self.role is Role.PRIMARY:
             return not self.replaces(other)

@@ -107,7 +107,8 @@ class StoreCopies:
         cut |= ALL_SLOTS ^ after.held
         self.update(cut, Copy.detached)
         self.update(moved, Copy.demoted)
-        self.update(0 if own in new.live else self.former_branches, Copy.abandoned)
+        if own not in new.live:
+            self.update(self.former_branches | self.with_role(Role.BRANCH) & after.owned, Copy.abandoned)
         if new.version > old.version:
             self.update(ALL_SLOTS, lambda copy: copy.advanced(Epochs.of(old.version + 1, new.version)))
         for node_id in set(old.acting(after.count)) if moved & after.owned else ():

@@ -17,6 +17,7 @@ from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role, Verdict
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.replication.sync.anti_entropy import AntiEntropy
+from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, slot_of, slots_in
@@ -720,3 +721,29 @@ def test_a_change_of_the_ring_ends_the_back_off_after_refusals() -> None:
     cluster.wait(lambda: not cluster.state.members[3].is_alive)
     cluster.run(0.1)
     assert cluster.node(2).keyspace.stores["default"].peek(key) == b"v"
+
+
+def test_a_branch_takes_part_in_an_election_like_any_copy_that_is_not_in_sync() -> None:
+    cluster = SimulatedCluster(3)
+    copies = cluster.node(1).sharding.replication.copies.of("default")
+    for number in (2, 3, 1):
+        cluster.node(number).sharding.is_in_sync = bool
+    for number in (2, 3):
+        cluster.world.log.append(MemberLevel(number, 1, level=False))
+    cluster.run(1.0)
+    copies.update(ALL_SLOTS, lambda copy: copy.demoted().branched())
+    with patch.object(Copies, "_serve"):
+        cluster.world.log.append(MemberLevel(1, 1, level=False))
+        cluster.wait(lambda: not cluster.node(1).sharding.ring.committed.live)
+    assert copies.placement.owned & copies.with_role(Role.DETACHED) == copies.placement.owned != 0
+
+
+@pytest.mark.parametrize("is_failing_over", [False, True])
+def test_a_branch_sends_its_primary_no_writes_that_would_hold_up_a_failover(is_failing_over: bool) -> None:
+    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    key, node = b"{%b}" % cluster.key_of(2), cluster.node(1)
+    replication = node.sharding.replication
+    replication.copies.branch({"": replication.copies.of("default").placement.served_by(2)})
+    replication.copies.reports.by_node.pop(2)
+    with patch.object(Failover, "pending", {3} if is_failing_over else set()):
+        assert replication.gate.keeps_back(2, node.keyspace.by_name("default", create=True), key, True) is is_failing_over

@@ -82,6 +82,11 @@ def test_a_replica_takes_the_stream_of_a_former_primary_until_its_failover(repli
     assert judge(replica, sender, is_primary=False, is_own_write=True) is verdict
 
 
+@pytest.mark.parametrize("sender", [NO_COPY.loaded(), FOLLOWER.loaded(), FOLLOWER.branched()], ids=["empty", "restarted", "branch"])
+def test_a_new_primary_with_a_branch_takes_no_writes_that_a_follower_refuses(sender):
+    assert judge(FOLLOWER.branched(), sender, is_primary=True, is_own_write=True) is Verdict.REFUSE
+
+
 def test_an_election_leaves_out_a_copy_that_a_third_one_replaces():
     verdicts = [judge(NO_COPY, FAILED, is_primary=True, is_own_write=False, known=known) for known in ([], [SUCCESSOR.loaded()])]
     assert verdicts == [Verdict.ACCEPT, Verdict.REFUSE]
