@@ -288,6 +288,11 @@ class AntiEntropy:
         view, count = self.replicator.ring.view.of(name), self.replicator.replicas_of(store)
         return [slot for slot in slots if node_id in view.holders(slot, count) or node_id in view.newcomers(slot, count)]
 
+    def replica_counts(self, names: Iterable[str]) -> set[int]:
+        """Return the numbers of replicas of those of some stores that exist here."""
+        stores = self.keyspace.stores
+        return {self.replicator.replicas_of(stores[name]) for name in names if name in stores}
+
     def kept_slots(self, name: str) -> int:
         """Return the bit set of a store's slots of which this node is a current or pending replica."""
         view, store = self.replicator.ring.view.of(name), self.keyspace.stores.get(name)

@@ -100,8 +100,8 @@ class CatchUp:
         # All slot sets here are bit sets (`hypercache.slots.slots_in`). These are the slots that a plan gives this node, as a
         # replica or as the primary.
         self._gained = 0
-        # The slots that it holds or is about to hold.
-        self._kept = 0
+        # By number of replicas, the slots that it holds or is about to hold.
+        self._kept: dict[int, int] = {}
         self._inputs: _Inputs | None = None
         # By source: the slots still to compare with it, and those of them that are being compared.
         self._missing: dict[int, int] = {}
@@ -155,10 +155,7 @@ class CatchUp:
         anti_entropy = self._anti_entropy
         # The end of a plan marks a node that returns to the ring as in sync.
         gained = self._gained | (self._inputs.former if self._inputs is not None else 0)
-        # A node that moves up in a slot's list gains it in the stores with fewer replicas.
-        view, unmet = self._ring.view, self._unmet() or 0
-        for count in range(1, view.table.length):
-            gained |= view.slots_of(count) & ~view.has(count) & unmet
+        gained |= self._moved_up(self._ring.view, self._unmet())
         return (
             gained.bit_count() - (self._all_missing() & gained).bit_count(),
             gained.bit_count(),
@@ -167,6 +164,12 @@ class CatchUp:
         )
 
     # Internals
+
+    def _moved_up(self, view: View, unmet: int | None) -> int:
+        """Return the slots that a plan gives this node only in the stores with fewer replicas, by moving it up in their lists."""
+        counts = range(1, view.table.length) if unmet is not None else self._anti_entropy.replica_counts(self._stores())
+        slots = reduce(or_, (view.slots_of(count) & ~view.has(count) for count in counts), 0)
+        return slots if unmet is None else slots & unmet
 
     def _all_missing(self) -> int:
         return reduce(or_, self._missing.values(), 0)
@@ -191,10 +194,11 @@ class CatchUp:
             self._request_missing()
             return
         length = view.table.length
-        held, kept = view.has(length), view.slots_of(length)
-        gained = kept & ~held | view.slots_to_own(length)
-        # A slot misses changes while this node does not keep it.
-        lost, self._kept = self._kept ^ kept, kept
+        held, kept = view.has(length), {count: view.slots_of(count) for count in range(1, length + 1)}
+        gained = view.slots_of(length) & ~held | view.slots_to_own(length)
+        # A slot misses changes while this node does not keep it, in any store.
+        lost = reduce(or_, (self._kept.get(count, 0) ^ kept.get(count, 0) for count in {*self._kept, *kept}), 0)
+        self._kept = kept
         orphans = agreed.served_by(agreed.syncing | {NO_NODE})
         # A replica that got in sync meanwhile may have received more since this node compared with it. If it has restarted, its
         # disk may have writes that it never sent to the new replicas of a plan.
@@ -211,7 +215,7 @@ class CatchUp:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
         self._gained = gained
         self._syncing = syncing
-        wanted = gained | held | inputs.former if syncing else gained
+        wanted = gained | self._moved_up(view, unmet) | (held | inputs.former if syncing else 0)
         for node_id in in_sync if unmet else ():
             in_sync[node_id] &= ~(unmet or 0)
         missing = wanted & ~orphans
@@ -295,7 +299,7 @@ class CatchUp:
         if self._missing:
             # Retry sources that are offline or whose job failed.
             self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, self._retry)
-        elif self._syncing and self._kept and not self._reported:
+        elif self._syncing and any(self._kept.values()) and not self._reported:
             self._reported = True
             self.on_in_sync()
 
