@@ -73,7 +73,16 @@ class Replacement:
         self._has_settled = False
         copies.changed.subscribe(self._copies_changed)
         copies.reports.received.subscribe(self.check_floors)
-        self._replicator.ring.changed.subscribe(lambda old, new: self._confirmed_floors.clear())
+        self._was_in_sync = False
+        self._replicator.ring.changed.subscribe(lambda old, new: self._ring_changed())
+
+    def _ring_changed(self) -> None:
+        self._confirmed_floors.clear()
+        committed = self._replicator.ring.committed
+        was_in_sync, self._was_in_sync = self._was_in_sync, committed.own_id in committed.live
+        if was_in_sync and committed.own_id not in committed.live | committed.syncing and not self._changes.script_suspended():
+            # The failover has ended this node's stream. The comparisons send whatever still counts.
+            self._replicator.forget_queued([name for name, each in self._keyspace.stores.items() if self._copies.is_one_way(each)])
 
     def _copies_changed(self) -> None:
         if self._copies.is_settled:

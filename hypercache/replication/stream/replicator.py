@@ -615,6 +615,13 @@ class RingReplicator(Sink):
             if keys is None:
                 feed.outbox.forget(store.name)
 
+    def forget_queued(self, stores: Collection[str]) -> None:
+        """Send no member the changes to some stores that it has yet to acknowledge."""
+        self.queue_changes()
+        for feed in self.feeds.values():
+            if isinstance(feed, UnitFeed):
+                feed.forget(stores)
+
     def has_dropped_queued_keys(self, node_id: int) -> bool:
         """Return whether this node has dropped a slot since keys were queued for a member."""
         return node_id in self._queued_before_drop

@@ -214,6 +214,12 @@ class UnitFeed(Feed):
             self.writer.versions.forget(store, key)
         self.outbox.add_copies(store, keys)
 
+    def forget(self, stores: Collection[str]) -> None:
+        """Drop the changes to some stores that are queued or in unacknowledged units."""
+        self._requeue()
+        for name in stores:
+            self.outbox.forget(name)
+
     def want_unit(self) -> None:
         """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""
         self._wants_unit = self.supported

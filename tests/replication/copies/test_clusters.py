@@ -10,18 +10,20 @@ from msgspec.structs import replace
 from twisted.internet.task import Clock
 
 from hypercache.changes.units import UnitHead
+from hypercache.cluster.control.plan_reports import PlanReports
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role, Verdict
 from hypercache.replication.resolvers import ConflictResolvers
+from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, slot_of, slots_in
-from tests.harness.simulated import SimulatedCluster
+from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
 at_each_level = pytest.mark.usefixtures("feature_level")
@@ -586,6 +588,25 @@ def test_an_elected_primary_does_not_wait_for_a_copy_that_it_replaces():
 
 
 @pytest.mark.medium
+@at_each_level
+def test_a_plan_copies_the_slots_again_that_were_dropped_after_an_abandoned_one():
+    cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2")
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
+    cluster.run(3.0)
+    cluster.fill()
+    cluster.run(0.5)
+    counts = cluster.counts()
+    with patch.object(PlanReports, "progress", lambda _: {}):
+        for mode in ("off", "on"):
+            cluster.send(1, "HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
+            cluster.run(1.0)
+        cluster.wait(lambda: cluster.counts() == counts)
+    cluster.set_sharding("off")
+    assert cluster.counts()[1:] == [len(KEYS)] * 2
+
+
+@pytest.mark.medium
+@at_each_level
 def test_a_plan_waits_for_the_new_copies_of_a_store_with_fewer_replicas():
     cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2", "raft.out_after=6")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
@@ -747,3 +768,20 @@ def test_a_branch_sends_its_primary_no_writes_that_would_hold_up_a_failover(is_f
     replication.copies.reports.by_node.pop(2)
     with patch.object(Failover, "pending", {3} if is_failing_over else set()):
         assert replication.gate.keeps_back(2, node.keyspace.by_name("default", create=True), key, True) is is_failing_over
+
+
+@pytest.mark.parametrize("command", [("SWAPDB", 0, 1), ("MSET", *KEYS)], ids=["swap", "write"])
+def test_a_failed_node_does_not_send_its_backlog_again(command) -> None:
+    """Each attempt would stall it, in proportion to the keys."""
+    cluster = SimulatedCluster(3)
+    for store in ("default", "db1"):
+        cluster.set_sharding("off", store)
+    cluster.fill()
+    cluster.run(1.0)
+    old = cluster.primary()
+    cluster.partition([old], {1, 2, 3} - {old})
+    assert cluster.ask(old, *command) == b"OK"
+    cluster.run(8.0)
+    with patch.object(RingMember, "needs_key", autospec=True, side_effect=RingMember.needs_key) as needs_key:
+        settle(cluster)
+    assert (needs_key.call_count, cluster.counts()) == (0, [len(KEYS)] * 3)
