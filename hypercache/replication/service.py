@@ -187,6 +187,7 @@ class Replication:
             unfenced=lambda: unfenced_members(state()),
             requests_lag=lambda: self.copies.is_enabled,
             suspicion_seconds=suspicion_seconds,
+            awaits_branch=lambda store, node_id: self.copies.awaits_branch(store, node_id),
         )
         self.failover.begun.subscribe(self.groups.count_given_up)
         self._add_gates(

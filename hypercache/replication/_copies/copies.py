@@ -225,6 +225,13 @@ class Copies:
         others = [each.copies.of(store) for each in self.reports.reachable()]
         return self.of(store).not_awaited(report.copies.of(store), others, slots)
 
+    def awaits_branch(self, group: str, node_id: int) -> bool:
+        """Return `StoreCopies.awaits_branch` for any store of a sync group."""
+        report = self.reports.by_node.get(node_id)
+        if report is None or report.is_settled:
+            return False
+        return any(each.awaits_branch(node_id, report.copies.of(name)) for name, each in self._of_group(group))
+
     def names_of(self, entry: str) -> list[str]:
         """Return the stores that an entry of `stores` stands for."""
         return [entry] if entry else [name for name in self._anti_entropy.store_names() if name not in self.stores]
@@ -432,7 +439,7 @@ class Copies:
                     # The old primary's last changes may have reached a branch after its own.
                     self._log_unclean(name, each, branches)
                     each.adopt(branches)
-                self._check_old_primaries(name, each)
+                self._check_old_primaries(each)
             self._excuse(name)
         for name, each in self.stores.items():
             awaited = self._groups.of(name).handover.awaited
@@ -446,15 +453,10 @@ class Copies:
         count = copies.placement.count
         return reduce(or_, (Placement(view, name, count).served_by(node_id) for node_id, view in self._failing.items()), 0)
 
-    def _check_old_primaries(self, name: str, copies: StoreCopies) -> None:
-        for node_id in copies.pending.keys() - self._failing.keys():
-            report = self.reports.by_node.get(node_id)
-            if self._is_failover_due(node_id):
-                continue
-            if node_id not in self._committed.live and self._failover.has_restarted(node_id):
-                copies.give_up_on(node_id, None)
-            elif report is not None and not report.is_settled:
-                copies.give_up_on(node_id, report.copies.of(name))
+    def _check_old_primaries(self, copies: StoreCopies) -> None:
+        for node_id in copies.pending.keys() - self._failing.keys() - self._committed.live:
+            if self._failover.has_restarted(node_id) and not self._is_failover_due(node_id):
+                copies.give_up_on(node_id)
 
     def _is_failover_due(self, node_id: int) -> bool:
         """Return True if an old primary has restarted, and its failover begins when the cluster has recorded that."""

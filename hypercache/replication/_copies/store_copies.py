@@ -167,14 +167,14 @@ class StoreCopies:
                 self.update(some & self.pending.get(node_id, 0), follow)
             self.update(some & placement.owned, merge)
 
-    def give_up_on(self, node_id: int, theirs: SlotCopies | None) -> None:
-        """Detach the slots whose old primary has restarted (None) or has become a branch before it could hand them over."""
-        slots = self.pending.get(node_id, 0)
-        if theirs is None:
-            self.update(slots, Copy.detached)
-            return
-        for other, some in theirs.among(slots & theirs.where(lambda copy: copy.role is Role.BRANCH)):
-            self.update(some & self.table.where(partial(Copy.accepts_writes_of, other=other)), Copy.detached)
+    def give_up_on(self, node_id: int) -> None:
+        """Detach the slots whose old primary has restarted before it could hand them over."""
+        self.update(self.pending.get(node_id, 0), Copy.detached)
+
+    def awaits_branch(self, node_id: int, theirs: SlotCopies) -> bool:
+        """Return True if an old primary with these copies has made a branch of a slot before it could hand that over."""
+        branches = self.pending.get(node_id, 0) & theirs.where(lambda copy: copy.role is Role.BRANCH)
+        return any(some & self.table.where(partial(Copy.accepts_writes_of, other=other)) for other, some in theirs.among(branches))
 
     def not_awaited(self, theirs: SlotCopies, others: Sequence[SlotCopies], slots: int) -> int:
         """Return those of some slots that this node can serve without a member. ``others`` are the reachable copies."""

@@ -66,7 +66,7 @@ class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
     ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
-    ``requests_lag`` and ``suspicion_seconds`` are passed to `Handover`.
+    ``requests_lag`` and ``suspicion_seconds`` are passed to `Handover`, as is ``awaits_branch`` with a store of the group.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
@@ -90,7 +90,9 @@ class SyncGroups:
         unfenced: Callable[[], set[int]] = set,
         requests_lag: Callable[[], bool] = bool,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
+        awaits_branch: Callable[[str, int], bool] = lambda store, node_id: False,
     ) -> None:
+        self._awaits_branch = awaits_branch
         self._requests_lag = requests_lag
         self._suspicion_seconds = suspicion_seconds
         self._unfenced = unfenced
@@ -306,6 +308,7 @@ class SyncGroups:
             store=name or "",
             requests_lag=self._requests_lag,
             suspicion_seconds=self._suspicion_seconds,
+            awaits_branch=partial(self._awaits_branch, name or ""),
         )
         handover.changed.subscribe(self.publish)
         handover.stuck.subscribe(self.stuck)

@@ -72,6 +72,7 @@ class Handover:
         store: the store whose own view ``ring`` shows; empty for the sharded stores.
         requests_lag: returns whether all members accept HandoverLagRequest.
         suspicion_seconds: returns after how long a silence a member or this node is suspected.
+        awaits_branch: returns whether an old primary has written the slots again in a partition. Only this node takes that branch.
 
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
@@ -96,6 +97,7 @@ class Handover:
         store: str = "",
         requests_lag: Callable[[], bool] = bool,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
+        awaits_branch: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
@@ -110,6 +112,7 @@ class Handover:
         self._store = store
         self._requests_lag = requests_lag
         self._suspicion_seconds = suspicion_seconds
+        self._awaits_branch = awaits_branch
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._failover = failover
@@ -252,8 +255,8 @@ class Handover:
 
     def _old_primaries(self, old: View, new: View, gained: int) -> dict[int, int]:
         """Split slots by their old primary. A store with fewer replicas had another primary if none of them was in sync."""
-        found, replicator, stores = old.by_primary(gained), self._anti_entropy.replicator, self._anti_entropy.keyspace.stores
-        for count in {replicator.replicas_of(stores[name]) for name in self._stores() if name in stores}:
+        found = old.by_primary(gained)
+        for count in self._anti_entropy.replica_counts(self._stores()):
             for source in old.syncing.intersection(old.acting(count)):
                 found[source] = found.get(source, 0) | gained & old.served_by((source,), count) & new.has(count)
         return found
@@ -301,7 +304,7 @@ class Handover:
         self._lagging[source] = lagging_in(response)
         self._await_named(unfinished_in(response), slots & self._by_source.get(source, 0))
         is_followed = source == self._followed and self._failover.has_complete_units(source)
-        has_sent_all = response.has_sent_all and not self._failover.has_restarted(source)
+        has_sent_all = response.has_sent_all and not (self._failover.has_restarted(source) or self._awaits_branch(source))
         if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
             self.taken += self._complete(source, slots)
         elif has_sent_all:
@@ -342,6 +345,8 @@ class Handover:
             self._schedule_retry(source)
             return
         self._extend(source)
+        if self._awaits_branch(source):
+            self._lagging[source] = dict.fromkeys(self._ring.committed.live, 0)
         count = self._complete(source, job.slot_set)
         self.taken += count
         self.compared += count

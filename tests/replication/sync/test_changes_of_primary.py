@@ -419,6 +419,19 @@ def test_the_old_primary_keeps_its_slots_if_all_replicas_have_served_them_during
     await_balances(bank, [70, 125, 105])
 
 
+def test_a_follower_takes_over_the_branch_of_the_old_primary_without_an_election():
+    bank = Bank("on", "replication.repair_interval=60")
+    merged = merged_slots(bank)
+    return_to_first(bank)
+    bank.wait(lambda: primary_at(bank, bank.second) == bank.first, step=0.0002)
+    bank.partition([bank.second], [bank.third])
+    bank.run(3.0)
+    bank.transfer(bank.second, 1, 2, 5)
+    bank.heal()
+    bank.run(3.0)
+    assert ([bank.balances(number) for number in bank.running()], merged) == ([[70, 125, 105]] * 3, [])
+
+
 def hand_over_in_a_plan(bank):
     """Drain the primary, which does not see the end of the plan yet."""
     lead_from(bank, bank.third)
