@@ -21,7 +21,7 @@ from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.replication.sync.diff import keys_of, known_records, slot_pull
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import ALL_SLOTS, flags_of, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
 from hypercache.wire import Extension, Message, More, Status
 from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
 
@@ -192,10 +192,8 @@ class Replacement:
         if store is None or not (overwrites or store.latest_lost_tombstone):
             return
         versions = list(versions)
-        # No comparison lists the recent removals. One by the member itself has only overtaken the record.
-        removed = [key for key, stamp in versions if (own := store.tombstone(key)) > stamp and origin_of(own) != node_id]
-        if removed and self.replaced_slots(node_id, name):
-            store.forget_removals(removed)
+        if removed := {key: own for key, stamp in versions if (own := store.tombstone(key)) > stamp}:
+            self._resolve_removals(node_id, store, removed)
         for each in overwrites:
             later = {key: own for key, stamp in versions if (own := each.stamps.pop(key, 0)) > stamp}
             try:
@@ -203,6 +201,18 @@ class Replacement:
                 each.arrived += later
             except _InterruptedError:
                 each.has_missed = True
+
+    def _resolve_removals(self, node_id: int, store: Store, removed: dict[bytes, int]) -> None:
+        """Handle recent removals that are later than a member's records. No comparison lists them."""
+        replaced = self.replaced_slots(node_id, store.name).to_bytes(SLOTS)
+        # One by the member itself has only overtaken the record.
+        store.forget_removals([key for key, stamp in removed.items() if replaced[slot_of(key)] and origin_of(stamp) != node_id])
+        if store.backing is None and self._copies.is_one_way(store):
+            merged = [key for key in removed if not replaced[slot_of(key)]]
+            for key in merged:
+                store.add_tombstone(key, removed[key])
+            for job in self._jobs_of(store) if merged else ():
+                job.pull_again(store.name, flags_of(map(slot_of, merged)))
 
     def _drop(self, node_id: int, store: Store, stamps: dict[bytes, int]) -> int:
         """Drop the keys that still have these stamps, and return their slots. A key that has expired since is still in the log."""

@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.slots import slot_of
 from tests.replication.copies.test_clusters import settle
@@ -95,6 +96,17 @@ def test_a_merge_after_a_failover_keeps_the_recent_deletions():
     cluster.kill(2)
     cluster.run(10.0)
     assert cluster.ask(3, "EXISTS", *keys) == 0
+
+
+def test_a_copy_that_is_merged_passes_on_a_recent_removal_that_the_primary_lacks():
+    cluster, keys = full_cache()
+    cluster.pause(3)
+    assert store_at(cluster, 3).apply_delete(keys[0], store_at(cluster, 1).next_stamp())
+    cluster.run(15.0)
+    with patch.object(Copy, "replaces", lambda *_: False):
+        cluster.resume(3)
+        settle(cluster)
+    assert not any(store_at(cluster, number).contains(keys[0]) for number in cluster.running())
 
 
 def test_a_node_that_returns_brings_no_key_back():
