@@ -252,7 +252,9 @@ class Replication:
         self._full_caches = FullCaches(self.anti_entropy, self.copies, self.own_writes)
         self._full_replicas = FullReplicas(self.anti_entropy)
         self._full_replicas.evicting.subscribe(self._full_caches.on_evicting)
-        self._memory_reporter = MemoryReporter(self.anti_entropy, self.inbound, self._full_replicas, wall)
+        self._memory_reporter = MemoryReporter(
+            self.anti_entropy, self.inbound, self._full_replicas, wall, self._replacement.has_swept
+        )
 
     def _has_failed(self) -> bool:
         return self.copies.has_failed() if self.copies.is_enabled else self.recorded_failovers.has_failed()

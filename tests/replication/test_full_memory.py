@@ -133,6 +133,22 @@ def test_all_primaries_evict_for_a_smaller_node():
     assert store.count_among(store.owned) / len(held(cluster)) == pytest.approx(sum(store.owned) / len(store.owned), abs=0.1)
 
 
+@sharded_or_not
+def test_the_primaries_evict_ahead_of_a_smaller_node_that_is_catching_up(sharding):
+    """Otherwise new keys would take the room that each refusal makes."""
+    cluster = limited("lru", sharding)
+    cluster.kill(3)
+    write(cluster, "a", 1500)
+    cluster.start(3)
+    cluster.node(3).keyspace.maxmemory, cluster.node(3).sharding.is_in_sync = LIMIT // 2, bool
+    cluster.run(3.0)
+    write(cluster, "b", 100)
+    before = refusals(cluster)
+    write(cluster, "c", 300)
+    assert not cluster.state.members[3].may_be_primary
+    assert (refusals(cluster), 0.95 < usage(cluster, 3) <= 1) == (before, True)
+
+
 def test_a_smaller_node_keeps_its_share_of_the_keys_among_older_members(monkeypatch):
     cluster = limited("lru")
     for peer in cluster.node(3).sharding.replication.replicator.peers.values():

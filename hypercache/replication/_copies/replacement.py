@@ -273,6 +273,10 @@ class Replacement:
         """See `Replacer`."""
         return bool(self._sweeps)
 
+    def has_swept(self) -> bool:
+        """Return True if `free_memory` has begun and ended. The rest of the primaries' keys then fits only if they evict."""
+        return self.lacks_memory and all(job.over for job in self._sweeps.values())
+
     def free_memory(self) -> bool:
         """Begin to drop what the primaries lack, in all slots. Return True until that has ended.
 
@@ -286,7 +290,7 @@ class Replacement:
                     and (slots := self.replaced_slots(node_id, store.name))
                 ):
                     self._sweeps[node_id, store.name] = self._anti_entropy.sweep(node_id, store.name, slots)
-        return not all(job.over for job in self._sweeps.values())
+        return self.lacks_memory and not self.has_swept()
 
     # Internals
 

@@ -42,11 +42,20 @@ class _Round(msgspec.Struct):
 
 
 class MemoryReporter:
-    """Sends MemoryReport. This node evicts its own share like any other primary."""
+    """Sends MemoryReport. This node evicts its own share like any other primary.
+
+    ``has_swept`` returns whether this node, while it catches up, has dropped the keys that the primaries no longer have.
+    """
 
     def __init__(
-        self, anti_entropy: AntiEntropy, inbound: InboundStreams, primary: FullReplicas, wall: Callable[[], float]
+        self,
+        anti_entropy: AntiEntropy,
+        inbound: InboundStreams,
+        primary: FullReplicas,
+        wall: Callable[[], float],
+        has_swept: Callable[[], bool],
     ) -> None:
+        self._has_swept = has_swept
         self._keyspace = anti_entropy.keyspace
         self._replicator = anti_entropy.replicator
         self._clock = anti_entropy.clock
@@ -74,8 +83,15 @@ class MemoryReporter:
         keyspace, committed = self._keyspace, self._replicator.ring.committed
         owners: dict[str, Keyspace | Store] = {"": keyspace, **keyspace.stores}
         limited = {name: owner for name, owner in owners.items() if owner.maxmemory or name in self._rounds}
-        # A node that is not in sync may be full of keys that the primaries no longer have.
-        greetings = self._greetings() if limited and committed.own_id in committed.live else {}
+        if committed.own_id not in committed.live:
+            # It stops no writes, and no primary evicts for its old keys.
+            has_swept = self._has_swept()
+            limited = {
+                name: owner
+                for name, owner in limited.items()
+                if has_swept and any(each.has_victims for each in keyspace.stores_of(owner))
+            }
+        greetings = self._greetings() if limited else {}
         links = [link for link, greeting in greetings.items() if greeting.has_memory_reports]
         keyspace.has_older_members = len(links) < len(greetings)
         if not links:
@@ -109,7 +125,7 @@ class MemoryReporter:
         is_growing = any(each.slots_of(each.table.length) != each.has(each.table.length) for each in (view, *view.stores.values()))
         report = MemoryReport(
             limit=limit,
-            held=0 if is_growing else owner.used_bytes(),
+            held=0 if is_growing or view.own_id not in view.live else owner.used_bytes(),
             room=max(0, self._keyspace.room_for_copies(owner)),
             wanted=min(excess + step, 4 * step),
             keys=sum([each.count for each in self._keyspace.stores_of(owner) if each.has_victims]),
