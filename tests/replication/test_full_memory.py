@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hypercache.replication._limits import MEMORY_REPORT_SECONDS
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.copies.test_clusters import settle
@@ -145,6 +146,7 @@ def test_the_primaries_evict_ahead_of_a_smaller_node_that_is_catching_up(shardin
     write(cluster, "b", 100)
     before = refusals(cluster)
     write(cluster, "c", 300)
+    cluster.run(2 * MEMORY_REPORT_SECONDS)
     assert not cluster.state.members[3].may_be_primary
     assert (refusals(cluster), 0.95 < usage(cluster, 3) <= 1) == (before, True)
 

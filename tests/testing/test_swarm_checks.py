@@ -271,3 +271,14 @@ def test_transactions_may_mix_only_if_all_replicas_have_served_alone_and_one_fai
 def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_resolver, machine, expected):
     requests = [request("set", 1, 7), request("delete", 14), request("prolong", 16, machine=machine), read([b"7"])]
     assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", has_resolver=has_resolver)) == expected
+
+
+@pytest.mark.parametrize("has_quorum_store", [False, True])
+def test_a_node_stays_behind_for_longer_beside_lost_quorum_slots(has_quorum_store: bool) -> None:
+    timeline = Timeline()
+    losses = Losses(SwarmScenario(stores=(QUORUM,) * has_quorum_store), timeline)
+    for time in range(30):
+        dead = {1, 2} if time < 10 else {1} if time < 16 else {1, 3}
+        timeline.record(time, Conditions(NODES, NODES, dead=frozenset(dead)))
+    timeline.outages[0].crashed = {1, 2}
+    assert losses.has_none_in_sync(SHARDED, timeline.outages[0]) is has_quorum_store

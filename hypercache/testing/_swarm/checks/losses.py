@@ -144,7 +144,14 @@ class Losses:
         if outage.lacks_majority and (outage.start < self.held_until or self.scenario.has_small_outbox):
             return True
         may_step_down = outage.may_lose_successor and self.scenario.on_partition == "serve"
-        return outage.behind_max + may_step_down >= store.replicas
+        return self._behind_max(outage) + may_step_down >= store.replicas
+
+    def _behind_max(self, outage: Outage) -> int:
+        """Return the most nodes that were behind at once. With lost quorum slots, each stays behind for twice as long."""
+        if not any(self._may_need_recovery_in(outage, each, ()) for each in self.scenario.stores):
+            return outage.behind_max
+        periods = (self.timeline.during(each.time - RECOVERY_SECONDS, each.time) for each in outage.moments)
+        return max(len({node for each in moments for node in each.behind}) for moments in periods)
 
     def mixed_since(self, store: StoreSpec, writes: Collection[Request]) -> float:
         """Return when the transactions of two nodes may have been merged, or infinity.
@@ -167,16 +174,16 @@ class Losses:
 
     def may_need_recovery(self, store: StoreSpec, absent: Iterable[int] = ()) -> bool:
         """Return whether a majority of a quorum store's replicas may have lost writes together, or be ``absent`` now."""
+        return any(self._may_need_recovery_in(each, store, absent) for each in self.timeline.outages)
+
+    def _may_need_recovery_in(self, outage: Outage, store: StoreSpec, absent: Iterable[int]) -> bool:
         if store.level is not Level.QUORUM:
             return False
-        for outage in self.timeline.outages:
-            unusable = outage.crashed.union(absent if outage.end == inf else ())
-            if store.incarnation and outage.crashed:
-                # A node that was down when the store was created cannot prove that it has acknowledged nothing.
-                unusable.update(*(each.conditions.dead | each.conditions.stopped for each in outage.moments))
-            if any(2 * len(each.behind & unusable) >= store.replicas for each in outage.moments):
-                return True
-        return False
+        unusable = outage.crashed.union(absent if outage.end == inf else ())
+        if store.incarnation and outage.crashed:
+            # A node that was down when the store was created cannot prove that it has acknowledged nothing.
+            unusable.update(*(each.conditions.dead | each.conditions.stopped for each in outage.moments))
+        return any(2 * len(each.behind & unusable) >= store.replicas for each in outage.moments)
 
     def _merges_plain_keys(self, store: StoreSpec) -> bool:
         return store.is_async and not store.is_exclusive and self.scenario.on_partition == "serve"
