@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
+from hypercache.cluster_state.commands import MemberLevel
 from hypercache.replication._limits import MEMORY_REPORT_SECONDS
-from hypercache.slots import slot_of
+from hypercache.replication._memory.replica import MemoryReporter
+from hypercache.replication.stream.replicator import RingReplicator
+from hypercache.slots import ALL_SLOTS, slot_of
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.copies.test_clusters import settle
 
@@ -149,6 +154,26 @@ def test_the_primaries_evict_ahead_of_a_smaller_node_that_is_catching_up(shardin
     cluster.run(2 * MEMORY_REPORT_SECONDS)
     assert not cluster.state.members[3].may_be_primary
     assert (refusals(cluster), 0.95 < usage(cluster, 3) <= 1) == (before, True)
+
+
+def test_an_elected_primary_does_not_wait_until_a_smaller_node_has_its_keys():
+    """It merges that node's copy first, and evicts only when it serves."""
+    cluster = limited("lru", "off")
+    primary = next(each for each in cluster.running() if store_at(cluster, each).owned is None)
+    other, small = (each for each in cluster.running() if each != primary)
+    cluster.node(small).keyspace.maxmemory = LIMIT // 4
+    for number in (small, other, primary):
+        cluster.node(number).sharding.is_in_sync = bool
+        cluster.world.log.append(MemberLevel(number, 1, level=False))
+    cluster.run(2.0)
+    with patch.object(MemoryReporter, "_check"), patch.object(RingReplicator, "evict_for"):
+        write(cluster, "a", 400, through=primary)
+        results = []
+        anti_entropy = cluster.node(primary).sharding.replication.anti_entropy
+        anti_entropy.replacer.not_awaited = lambda *_: 0
+        anti_entropy.sync(small, ALL_SLOTS, lambda _, is_done: results.append(is_done), stores=["default"], urgent=True)
+        cluster.run(1.0)
+    assert (results, store_at(cluster, small).count < store_at(cluster, primary).count) == ([True], True)
 
 
 def test_a_smaller_node_keeps_its_share_of_the_keys_among_older_members(monkeypatch):

@@ -414,7 +414,9 @@ class SyncJob:
             if complete and not self.over and anti_entropy.is_behind():
                 self._offered.update((name, slot) for slot in slots)
                 self._pulls.add(name, slots)
-            self._slots_done(name, slots, in_sync=complete)
+            # An elected primary evicts nothing before it serves, so it cannot wait for a full member. That one compares again.
+            ring = anti_entropy.replicator.ring.committed
+            self._slots_done(name, slots, in_sync=complete or (self._urgent and ring.own_id not in ring.live))
 
         if not keys:
             sent(0, True)
