@@ -399,12 +399,16 @@ def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches
     replication = cluster.node(3).sharding.replication
     feed = replication.replicator.feeds[1]
     window, feed.window.max_count = feed.window.max_count, 0
-    with patch.object(Copies, "is_complete", lambda _: False):
+    # A node also keeps its hints if it learns of its failure during a script.
+    with patch.object(Copies, "is_complete", lambda _: False), patch.object(replication.replicator, "forget_queued"):
         cluster.heal()
         cluster.wait(lambda: not replication.copies.is_unattached())
         assert feed.outbox.count
         feed.window.max_count = window
         replication.replicator.poke()
+        # A refusal would queue them again.
+        cluster.run(0.01)
+        assert not feed.outbox.count
         cluster.wait(lambda: feed.is_in_sync, 2)
 
 
