@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from hypercache.changes.stamps import origin_of
 from hypercache.replication._branch_notices import BranchNotices
-from hypercache.replication._copies import gate
+from hypercache.replication._copies import copies, gate
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._screening import IndependentKeys
@@ -52,7 +52,7 @@ def wait_misses_a_second_outage() -> list[Any]:
 
 @mutant
 def a_store_with_a_tier_merges_all_writes() -> list[Any]:
-    return [patch.object(gate, "merges_all_writes", lambda store: store.backing is not None)]
+    return [patch.object(each, "merges_all_writes", lambda store: store.backing is not None) for each in (copies, gate)]
 
 
 @mutant
