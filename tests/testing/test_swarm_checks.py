@@ -274,7 +274,7 @@ def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_r
 
 
 @pytest.mark.parametrize("has_quorum_store", [False, True])
-def test_a_node_stays_behind_for_longer_beside_lost_quorum_slots(has_quorum_store: bool) -> None:
+def test_a_node_stays_behind_for_longer_if_quorum_slots_are_lost(has_quorum_store: bool) -> None:
     timeline = Timeline()
     losses = Losses(SwarmScenario(stores=(QUORUM,) * has_quorum_store), timeline)
     for time in range(30):

@@ -81,7 +81,7 @@ class Replacement:
         committed = self._replicator.ring.committed
         was_in_sync, self._was_in_sync = self._was_in_sync, committed.own_id in committed.live
         if was_in_sync and committed.own_id not in committed.live | committed.syncing and not self._changes.script_suspended():
-            # The failover has ended this node's stream. The comparisons send whatever still counts.
+            # The failover has ended this node's stream. The comparisons send the writes that are not discarded.
             self._replicator.forget_queued([name for name, each in self._keyspace.stores.items() if self._copies.is_one_way(each)])
 
     def _copies_changed(self) -> None:

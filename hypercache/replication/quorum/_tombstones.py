@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 
-class TombstoneKeeper:
+class TombstoneRetention:
     """All replicas have a deletion if all nodes are still in sync ``lag_seconds`` after it. Until then, no limit drops it."""
 
     def __init__(self, lag_seconds: float) -> None:

@@ -32,7 +32,7 @@ from hypercache.replication.quorum._limits import (
     QUORUM_PLAN_SECONDS,
     QUORUM_TICK_SECONDS,
 )
-from hypercache.replication.quorum._tombstones import TombstoneKeeper
+from hypercache.replication.quorum._tombstones import TombstoneRetention
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.model.leases import Durations, Lease
@@ -147,7 +147,7 @@ class QuorumStores(Sink):
         self._deferred: list[tuple[float, Any, int, Any, Deferred[Any]]] = []
         # Since when this node has been cut off from the majority of one of its slots; None if it is not.
         self._cut_off_since: float | None = None
-        self._tombstones = TombstoneKeeper(2 * self._mark_down_seconds)
+        self._tombstones = TombstoneRetention(2 * self._mark_down_seconds)
         self._encoder = EncodingQueue(clock)
         self._send_scheduled = False
         self._watching = False
