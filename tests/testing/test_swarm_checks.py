@@ -273,6 +273,12 @@ def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_r
     assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", has_resolver=has_resolver)) == expected
 
 
+@pytest.mark.parametrize(("is_held", "is_plain", "expected"), [(True, True, ""), (True, False, "lost"), (False, True, "lost")])
+def test_the_expire_of_a_minority_writes_a_plain_value_only_at_a_held_feature_level(is_held, is_plain, expected):
+    requests = [SET, request("set", 14, 8, confirmed=1), request("prolong", 16, machine=1), read([b"7"])]
+    assert verdict("Sessions", requests, losses_after(CUT_OFF, is_held=is_held), is_plain=is_plain) == expected
+
+
 @pytest.mark.parametrize("has_quorum_store", [False, True])
 def test_a_node_stays_behind_for_longer_if_quorum_slots_are_lost(has_quorum_store: bool) -> None:
     timeline = Timeline()
