@@ -30,7 +30,7 @@ ALL_DEAD = (10, 20, "dead", NODES)
 
 def losses_after(*faults: tuple[int, int, str, Any], **scenario: Any) -> Losses:
     """Each fault has its start, its end, a field of `Conditions` and the members of that field."""
-    timeline = Timeline()
+    timeline = Timeline(scenario.get("out_after", inf))
     for time in range(40):
         current = {name: frozenset(members) for start, end, name, members in faults if start <= time < end}
         timeline.record(time, Conditions(NODES, NODES, **current))
@@ -204,6 +204,12 @@ def test_the_tally_gives_the_share_of_excusable_writes() -> None:
 @pytest.mark.parametrize(("fault", "time", "expected"), [(ALL_DEAD, 21, True), (ALL_DEAD, 30, False), (CUT_OFF, 15, False)])
 def test_a_slot_election_needs_an_outage_of_all_replicas(fault: Any, time: int, expected: bool) -> None:
     assert losses_after(fault).may_elect(SHARDED, time) is expected
+
+
+@pytest.mark.parametrize(("out_after", "paused_at", "expected"), [(3, 15, True), (3, 17, False), (inf, 15, False)])
+def test_a_node_that_was_out_recovers_only_once_the_next_failed_node_is_out(out_after, paused_at, expected):
+    losses = losses_after((1, 9, "dead", {2}), CUT_OFF, (paused_at, 30, "paused", {3}), out_after=out_after)
+    assert losses.may_elect(SHARDED, 21) is expected
 
 
 @pytest.mark.parametrize(("machine", "prolonged_at", "expected"), [(1, 16, ""), (1, 13, "lost"), (1, 26, "lost"), (2, 16, "lost")])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -61,7 +62,7 @@ class Stage:
             WholeWorld(seed, [_VNODES_COUNT], [0.0], scenario.standby_settings(), plugins, world) if scenario.has_standby else world
         )
         self.operator = Pair(world, standby)
-        self.timeline = Timeline()
+        self.timeline = Timeline(scenario.out_after or inf)
         self.losses = Losses(scenario, self.timeline)
         self.load = Load(world, self.losses)
         self.cuts: Counter[tuple[int, int]] = Counter()  # how many faults block each link

@@ -78,9 +78,12 @@ class Outage:
 
 
 class Timeline:
-    """Call `record` whenever the faults change, and several times per second."""
+    """Call `record` whenever the faults change, and several times per second. ``out_after`` is ``raft.out_after``."""
 
-    def __init__(self) -> None:
+    def __init__(self, out_after: float = inf) -> None:
+        self._out_after = out_after
+        self._failed_at: dict[int, float] = {}
+        self._out: frozenset[int] = frozenset()  # the nodes that may have left the ring, and are still behind
         self.moments: list[Moment] = []
         self.outages: list[Outage] = []
         self.full_until = -inf  # before this time, memory is full and nothing is evicted
@@ -102,7 +105,8 @@ class Timeline:
         behind = failed | {node for node, until in self._recovered_at.items() if until > time}
         recovered_at = time + RECOVERY_SECONDS
         # No node recovers without a majority.
-        self._recovered_at.update(dict.fromkeys(failed if has_majority else behind, recovered_at))
+        delayed = failed | self._kept_out(time, failed, behind)
+        self._recovered_at.update(dict.fromkeys(delayed if has_majority else behind, recovered_at))
         moment = Moment(time, conditions, failed, failed if has_majority else nodes, behind)
         if moment.separated:
             self._outage_ends_at = recovered_at
@@ -123,6 +127,13 @@ class Timeline:
         """Return the moments that overlap a period."""
         first, last = (bisect_right(self.moments, time, key=lambda each: each.time) for time in (start, end))
         return self.moments[max(first - 1, 0) : last]
+
+    def _kept_out(self, time: float, failed: frozenset[int], behind: frozenset[int]) -> frozenset[int]:
+        """Return the nodes that cannot join the ring again yet. Their plan waits for a failed node until that is out too."""
+        self._failed_at = {node: self._failed_at.get(node, time) for node in failed}
+        overdue = {node for node, since in self._failed_at.items() if time - since >= self._out_after}
+        self._out = (self._out | overdue) & behind
+        return self._out if failed - overdue else frozenset()
 
     def _extend_outage(self, moment: Moment, *, has_majority: bool) -> None:
         if self.current is None:
