@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from twisted.internet.defer import fail
 
+from hypercache.errors import BackendUnavailableError
 from hypercache.slots import slot_of
 from tests.storage_tier.simulated import TierCluster
 
@@ -275,6 +278,33 @@ def test_a_queued_write_does_not_replace_a_later_one_that_only_the_absent_tier_h
     assert not any(store.contains(b"k") for store in stores)
     recover(cluster)
     assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"later"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("nodes", "level"), [(2, 7), (3, 7), (3, 6), (3, 5)])
+@pytest.mark.parametrize("is_primary", [True, False])
+def test_a_merged_write_gives_way_to_a_later_one_that_only_the_tier_has(nodes: int, level: int, is_primary: bool) -> None:
+    cluster = TierCluster(nodes, f"cluster.max_feature_level={level}", "replication.tombstones_max=2", "replication.outbox=2")
+    key, others = cluster.key_of(1 if is_primary else 2), list(range(2, nodes + 1))
+    cluster.drain()
+    cluster.partition([1], [*others, cluster.storage.number])
+    cluster.run(4.0)
+    assert cluster.ask(1, "SET", key, "earlier") == b"OK"
+    cluster.run(0.1)
+    assert cluster.ask(2, "SET", key, "later") == b"OK"
+    for number in range(8):
+        assert (cluster.ask(2, "SET", number, 1), cluster.ask(2, "DEL", number)) == (b"OK", 1)
+        cluster.run(0.5)
+    assert cluster.stored(key) == b"later"
+    for number in others:
+        # As after an eviction whose marker was dropped.
+        cluster.node(number).keyspace.stores["default"].table.delete(key)
+    cluster.heal()
+    # The key is still queued when its slot is compared.
+    with patch.object(cluster.storage.backend, "write", lambda _: fail(BackendUnavailableError("busy"))):
+        cluster.run(3.0)
+    recover(cluster)
+    assert cluster.stored(key) == cluster.ask(1, "GET", key) == b"later"
 
 
 @pytest.mark.medium

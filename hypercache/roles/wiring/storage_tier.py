@@ -90,6 +90,8 @@ class StorageTier:
             rate=rate,
             clock=reactor,
         )
+        if gate is not None:
+            gate.reunited.subscribe(self.backfill.compare_again)
         self.warm_up = WarmUp(self.read_through, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
         self._watch_task = PeriodicTask(self._watch, reactor)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.outbox import COPIED
 from hypercache.levels import QUORUM
+from hypercache.listeners import Listeners
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -20,12 +21,16 @@ class MergedRecords(Sink):
     """Passes the received changes of this node's own slots to the queue.
 
     Their sender holds them back until it is in sync, or has them only as a replica. They must not be evicted before the tier has
-    them. Journaling received changes has a cost, so it is on only while a member is not in sync.
+    them. Journaling received changes has a cost, so it is on only while a member may have such changes.
+
+    Attributes:
+        queued: called with a store and the keys that were passed on.
     """
 
     needs_swapped_keys = False
 
     def __init__(self, changes: Changes, queue: Sink) -> None:
+        self.queued: Listeners[[Store, Collection[bytes]]] = Listeners()
         self._changes = changes
         self._queue = queue
         self._is_watching = False
@@ -42,4 +47,6 @@ class MergedRecords(Sink):
             owned, dirty = store.owned, store.dirty or ()
             # A key that is still in the journal belongs to a suspended script.
             own = (key for key in keys if (owned is None or owned[slot_of(key)]) and key not in dirty)
-            self._queue.changed(store, {key: COPIED for key in own if store.record(key) is not None or store.tombstone(key)}, {})
+            merged = {key: COPIED for key in own if store.record(key) is not None or store.tombstone(key)}
+            self._queue.changed(store, merged, {})
+            self.queued(store, merged)

@@ -39,8 +39,9 @@ class ReplicaGate:
     ``has_caught_up`` returns whether this boot is committed and has compared all slots that it has data in.
 
     Attributes:
-        changed: called after `standing` or `has_returning_members` has changed.
+        changed: called after `standing` or `may_merge` has changed.
         returned: called before that if this node is in sync again after a failure or a restart.
+        reunited: called if this node is one of two, and the other one may have served its slots until now.
     """
 
     def __init__(
@@ -48,7 +49,8 @@ class ReplicaGate:
     ) -> None:
         self.changed: Listeners[[]] = Listeners()
         self.returned: Listeners[[]] = Listeners()
-        self.has_returning_members = False  # whether another ring member is not in sync
+        self.reunited: Listeners[[]] = Listeners()
+        self.may_merge = False  # whether another ring member is not in sync, or may have served alone
         self._ring = ring
         self._serving = serving
         self._anti_entropy = anti_entropy
@@ -131,10 +133,13 @@ class ReplicaGate:
             self._has_failed = True
         elif self._has_failed and self._ring.is_in_sync:
             self._return()
-        committed, before = self._ring.committed, (self.standing, self.has_returning_members)
+        committed, before = self._ring.committed, (self.standing, self.may_merge)
         self.standing = self._current_standing()
-        self.has_returning_members = not committed.live.issuperset(committed.other_nodes())
-        if (self.standing, self.has_returning_members) != before:
+        is_pair = bool(committed.other_nodes()) and not self._ring.needs_majority
+        self.may_merge = is_pair or not committed.live.issuperset(committed.other_nodes())
+        if is_pair and self.standing is Standing.IN_SYNC and before[0] is not Standing.IN_SYNC:
+            self.reunited()
+        if (self.standing, self.may_merge) != before:
             self._replicator.progress.check_soon()
             self.changed()
 

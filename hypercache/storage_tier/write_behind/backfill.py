@@ -4,6 +4,9 @@ A node's write-behind queue is on its own disk. If that disk is lost, so is the 
 records. A node that takes over a slot therefore compares its records with each storage node and queues the missing ones. Until then
 nothing in the slot is evicted.
 
+A key that is in the queue is compared once the storage node has it, and so is each key that this node merges from a returning one.
+The tier may have a later version that the other nodes have evicted.
+
 A storage node that is new or has lost its backend lacks older data. Each one records its complete slots in its own backend, so that
 the marker is lost together with the data. For the other slots, the primary backfills from its own records and from the other
 storage nodes, which may have records that are not in any cache.
@@ -36,7 +39,7 @@ from hypercache.store._frozen_record import value_or_frozen
 from hypercache.store.replica import is_same_write
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -54,7 +57,7 @@ _ALL: Final = b"\1" * SLOTS
 class _StorageNode:
     """Backfill state of one storage node."""
 
-    __slots__ = ("filled", "known", "lacking", "link", "queried_at", "running", "since", "todo")
+    __slots__ = ("filled", "known", "lacking", "link", "queried_at", "queued", "running", "since", "todo")
 
     def __init__(self, since: int) -> None:
         self.since = since  # log index at which it joined
@@ -63,6 +66,7 @@ class _StorageNode:
         self.filled = bytearray(SLOTS)  # 1 for each complete slot
         self.lacking: set[int] = set()  # incomplete slots among those that this node serves
         self.todo: set[int] = set()  # slots that this node took over and must compare
+        self.queued: set[tuple[str, bytes]] = set()  # the stores and keys to compare once it has their queued changes
         self.running = False
         self.queried_at = 0.0
 
@@ -123,6 +127,7 @@ class Backfill:
         self.merging: Listeners[[str, int]] = Listeners()  # called with a store and the slots that get later versions from the tier
         self._stopped = False
         self.added = 0  # records queued because a storage node lacked them
+        queue.merged.subscribe(self._compare_later)
 
     def back(self, store: Store) -> None:
         """Attach a `StoreBacking` to a store."""
@@ -187,6 +192,12 @@ class Backfill:
                 node.lacking = set(slots_in(served & ~int.from_bytes(node.filled)))
         return empty
 
+    def compare_again(self) -> None:
+        """Compare all served slots, because another node may have written to them."""
+        self._generation += 1
+        for node in self.progress.nodes.values():
+            node.todo |= self._served
+
     def maintain(self) -> None:
         """Track the set of storage nodes, and resume the backfill of each reachable one. Call this periodically."""
         members = self._members()
@@ -245,6 +256,8 @@ class Backfill:
             node.lacking.difference_update(lacking)
             node.todo.difference_update(slot_batch)
             self._settle(slot_batch)
+        if node.queued and not self._stopped and not self._queue.is_paused:
+            await self._compare_queued(node_id, node, link)
 
     def _is_reachable(self, node_id: int) -> bool:
         link = self._link_to(node_id)
@@ -254,22 +267,35 @@ class Backfill:
         return sum(store.count_in_slot(slot) for store in self._stores())
 
     async def _compare_own(self, link: PeerLink, store: Store, slots: Iterable[int]) -> None:
-        """Queue the local records that a storage node lacks, and fetch those of which it has a later version."""
         owned = self.progress.owned.get(store.name, _NONE)
-        keys = [
-            key
-            for slot in slots
-            if owned[slot]
-            for key in store.slot_keys(slot)
-            if not store.is_evicted(key) and not self._queue.is_pending(store.name, key)
-        ]
+        keys = [key for slot in slots if owned[slot] for key in store.slot_keys(slot) if not store.is_evicted(key)]
+        self._compare_later(store, [key for key in keys if self._queue.is_pending(store.name, key)])
+        await self._compare_keys(link, store, keys)
+
+    def _compare_later(self, store: Store, keys: Collection[bytes]) -> None:
+        for node in self.progress.nodes.values():
+            node.queued.update((store.name, key) for key in keys)
+
+    async def _compare_queued(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
+        """Compare the keys that were queued. One that is still pending has a later write, or waits for a slower storage node."""
+        queued = sorted(node.queued)
+        await self._queue.when_delivered(node_id)
+        for store in self._stores():
+            owned = self.progress.owned.get(store.name, _NONE)
+            await self._compare_keys(link, store, [key for name, key in queued if name == store.name and owned[slot_of(key)]])
+        node.queued.difference_update(queued)
+
+    async def _compare_keys(self, link: PeerLink, store: Store, keys: list[bytes]) -> None:
+        """Queue the local records that a storage node lacks, and fetch those of which it has a later version."""
         for start in range(0, len(keys), STORAGE_COMPARED_COUNT):
             chunk = keys[start : start + STORAGE_COMPARED_COUNT]
             theirs = await self._stamps_at(link, store, chunk)
             records = {
                 key: local
                 for key in chunk
-                if (local := _record_of(store, key)) is not None and not is_same_write(theirs[key], local.stamp)
+                if not self._queue.is_pending(store.name, key)
+                and (local := _record_of(store, key)) is not None
+                and not is_same_write(theirs[key], local.stamp)
             }
             ours = {key: record.stamp for key, record in records.items()}
             for key in later(ours, theirs):

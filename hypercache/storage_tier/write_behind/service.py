@@ -137,6 +137,7 @@ class WriteBehind(Sink):
         self._gate = gate
         self._release = None if gate is None else Release(gate, self._index, keyspace, self._in_transit)
         self._merged = MergedRecords(changes, self)
+        self.merged = self._merged.queued  # called with the keys that are queued because another node has sent them
         self._is_unparking = False
 
     # Start and stop
@@ -545,7 +546,7 @@ class WriteBehind(Sink):
         """Send what the node's standing allows now."""
         gate = self._gate
         if gate is not None and self._thread is not None:
-            self._merged.watch(is_wanted=gate.has_returning_members)
+            self._merged.watch(is_wanted=gate.may_merge)
             if self._index.parked and not self._is_unparking and gate.standing in (Standing.IN_SYNC, Standing.ALONE):
                 self._is_unparking = True
                 self._run(partial(self._file.find, list(self._index.parked))).addBoth(self._unpark)
