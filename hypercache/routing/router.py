@@ -662,9 +662,11 @@ class Router:
         entries = [task.entry for task in tasks]
         requests = [task.request for task in tasks]
         call = self.bounded(session, tasks[0].sink.call)
+        may_run: Callable[[], bool | None] = bool
         if (lost := lost_request_of(tasks)) is not None:
-            may_run = partial(self.may_run_again, self._ring.view.own_id, lost)
-            call = run_unless_survived(call, lost, may_run if are_repeatable(session.server, store, requests) else bool)
+            if are_repeatable(session.server, store, requests):
+                may_run = partial(self.may_run_again, self._ring.view.own_id, lost)
+            call = run_unless_survived(call, lost, may_run)
         session.writes.may_have_written()
 
         def done(replies: list[bytes]) -> None:
@@ -672,6 +674,9 @@ class Router:
             for task, reply in zip(tasks, replies, strict=True):
                 if must_reroute(reply) and not (session.forwarded or self._redirects(session)):
                     moved.append(task)
+                elif task.lost is not None and reply[:1] == b"-" and not may_run():
+                    # A failed fetch or wait refuses a command without `call`.
+                    task.refuse(reply[1:].decode(errors="replace").rstrip())
                 else:
                     task.reply(reply)
             if moved:

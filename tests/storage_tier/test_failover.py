@@ -308,6 +308,19 @@ def test_a_merged_write_gives_way_to_a_later_one_that_only_the_tier_has(nodes: i
 
 
 @pytest.mark.medium
+def test_a_forwarded_write_that_may_have_run_is_not_refused_for_the_absent_tier() -> None:
+    cluster = TierCluster(3)
+    key = cluster.key_of(2)
+    replies = cluster.client(1).send("RPUSH", key, "job")
+    cluster.world.wires.separate([2], [1], one_way=True)
+    cluster.wait(lambda: cluster.node(2).keyspace.stores["default"].contains(key))
+    cluster.partition([1], [2, 3, cluster.storage.number])
+    cluster.wait(lambda: replies)
+    assert (cluster.ask(2, "LLEN", key), str(replies[0]).split()[0]) == (1, "UNKNOWN")
+    assert "the storage tier cannot be read" in str(replies[0])
+
+
+@pytest.mark.medium
 def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
     key = b"{t}k"
     cluster, old = with_confirmed(key)
