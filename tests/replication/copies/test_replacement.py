@@ -167,9 +167,9 @@ def test_a_node_that_is_cut_off_refuses_to_flush_an_exclusive_store(flush):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("size", [3, 4])
-def test_a_flush_is_discarded_with_its_transaction(feature_level, size, restarts):
-    bank = Bank("off", size=size)
+@pytest.mark.parametrize(("size", "replicas"), [(3, 3), (4, 3), (3, 2)])
+def test_a_flush_is_discarded_with_its_transaction(feature_level, size, replicas, restarts):
+    bank = Bank("off", f"replication.replicas={replicas}", size=size)
     client = bank.client(bank.first)
     bank.partition([bank.first], set(bank.running()) - {bank.first})
     replies = client.send_all(("MULTI",), ("FLUSHDB",), ("SET", "a", 300), ("EXEC",))
