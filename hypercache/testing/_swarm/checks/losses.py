@@ -49,6 +49,7 @@ class Losses:
 
     def __init__(self, scenario: SwarmScenario, timeline: Timeline) -> None:
         self.scenario = scenario
+        self.stores = list(scenario.stores)  # and those that the operator creates
         self.flushes: list[Request] = []  # each FLUSHALL
         self.recovered_at: dict[StoreSpec, float] = {}  # when the operator has accepted the loss in a quorum store
         self.held_until = inf if scenario.is_held else -inf  # when the operator has raised the feature level
@@ -148,7 +149,7 @@ class Losses:
 
     def _behind_max(self, outage: Outage) -> int:
         """Return the most nodes that were behind at once. With lost quorum slots, each stays behind for twice as long."""
-        if not any(self._may_need_recovery_in(outage, each, ()) for each in self.scenario.stores):
+        if not any(self._may_need_recovery_in(outage, each, ()) for each in self.stores):
             return outage.behind_max
         periods = (self.timeline.during(each.time - RECOVERY_SECONDS, each.time) for each in outage.moments)
         return max(len({node for each in moments for node in each.behind}) for moments in periods)
@@ -168,7 +169,7 @@ class Losses:
     def may_elect(self, store: StoreSpec, time: float) -> bool:
         """Return whether a slot may lack a replica in sync at some time."""
         # A node gives up on the lost slots of a quorum store after four leases, and gets in sync only then.
-        delay = RECOVERY_SECONDS if any(map(self.may_need_recovery, self.scenario.stores)) else 0.0
+        delay = RECOVERY_SECONDS if any(map(self.may_need_recovery, self.stores)) else 0.0
         outages = [each for each in self.timeline.outages if each.start <= time <= each.end + delay]
         return any(self.has_none_in_sync(store, each) for each in outages)
 

@@ -202,6 +202,7 @@ class Recreate(StoreAction):
         level = self._random.choice(list(Level))
         new = replace(old, level=level, replicas=3, has_resolver=False, is_resharded=False, incarnation=old.incarnation + 1)
         load.remove_store(old)
+        self._stage.losses.stores.append(new)
 
         def create() -> None:
             self._send(creation_of(new), lambda: load.add_store(new, self._world.log.state.version))
