@@ -145,6 +145,11 @@ class SyncGroups:
         for group in self._all():
             group.catch_up.stop()
 
+    @property
+    def is_running(self) -> bool:
+        """Whether this node catches up. Otherwise `progress` does not follow the ring."""
+        return self._started
+
     # Handover
 
     @property

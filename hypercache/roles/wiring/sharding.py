@@ -276,10 +276,13 @@ class ShardingWiring(DataPlane):
         return self.quorum.hand_over(propose)
 
     def plan_stats(self, plan: int) -> tuple[int, int, int, int] | None:
-        """Return this node's progress on a rebalancing plan."""
-        done, total, records, size = self.replication.groups.progress()
-        state = self._state()
-        if target_of(state) == state.ring:
+        """Return this node's progress on a rebalancing plan; None if it is stopping, and so copies no slots for its target."""
+        state, groups = self._state(), self.replication.groups
+        target = target_of(state)
+        if not groups.is_running and any(each.node_id == self.ring.own_id for each in target or ()):
+            return None
+        done, total, records, size = groups.progress()
+        if target == state.ring:
             # Only the layout changes, which does not concern quorum stores.
             return done, total, records, size
         # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).

@@ -607,6 +607,19 @@ def test_a_plan_copies_the_slots_again_that_were_dropped_after_an_abandoned_one(
 
 @pytest.mark.medium
 @at_each_level
+def test_no_plan_ends_with_a_node_that_is_stopping():
+    cluster = SimulatedCluster(3, "raft.out_after=3")
+    cluster.fill()
+    cut_off(cluster, 3)
+    # A graceful stop begins with this, and can take seconds.
+    cluster.node(3).sharding.replication.groups.stop()
+    cluster.wait(lambda: not cluster.state.in_ring(3))
+    cluster.heal()
+    cluster.wait(lambda: cluster.state.members[3].is_alive)
+    cluster.run(2.0)
+    assert (cluster.state.plan is not None, cluster.state.in_ring(3)) == (True, False)
+
+
 def test_a_plan_waits_for_the_new_copies_of_a_store_with_fewer_replicas():
     cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2", "raft.out_after=6")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
