@@ -90,6 +90,7 @@ class StorageTier:
             rate=rate,
             clock=reactor,
         )
+        self.queue.merged.subscribe(self.backfill.compare_later)
         if gate is not None:
             gate.reunited.subscribe(self.backfill.compare_again)
         self.warm_up = WarmUp(self.read_through, keyspace, rate=rate, clock=reactor)  # preloads empty slots

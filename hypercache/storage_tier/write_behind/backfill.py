@@ -127,7 +127,6 @@ class Backfill:
         self.merging: Listeners[[str, int]] = Listeners()  # called with a store and the slots that get later versions from the tier
         self._stopped = False
         self.added = 0  # records queued because a storage node lacked them
-        queue.merged.subscribe(self._compare_later)
 
     def back(self, store: Store) -> None:
         """Attach a `StoreBacking` to a store."""
@@ -197,6 +196,11 @@ class Backfill:
         self._generation += 1
         for node in self.progress.nodes.values():
             node.todo |= self._served
+
+    def compare_later(self, store: Store, keys: Collection[bytes]) -> None:
+        """Compare some queued keys with each storage node, once it has them."""
+        for node in self.progress.nodes.values():
+            node.queued.update((store.name, key) for key in keys)
 
     def maintain(self) -> None:
         """Track the set of storage nodes, and resume the backfill of each reachable one. Call this periodically."""
@@ -269,12 +273,8 @@ class Backfill:
     async def _compare_own(self, link: PeerLink, store: Store, slots: Iterable[int]) -> None:
         owned = self.progress.owned.get(store.name, _NONE)
         keys = [key for slot in slots if owned[slot] for key in store.slot_keys(slot) if not store.is_evicted(key)]
-        self._compare_later(store, [key for key in keys if self._queue.is_pending(store.name, key)])
+        self.compare_later(store, [key for key in keys if self._queue.is_pending(store.name, key)])
         await self._compare_keys(link, store, keys)
-
-    def _compare_later(self, store: Store, keys: Collection[bytes]) -> None:
-        for node in self.progress.nodes.values():
-            node.queued.update((store.name, key) for key in keys)
 
     async def _compare_queued(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
         """Compare the keys that were queued. One that is still pending has a later write, or waits for a slower storage node."""
