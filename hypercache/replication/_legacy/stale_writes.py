@@ -150,7 +150,7 @@ class StaleWrites:
         view = ring.committed.of(name)
         if store is None or floor <= store.floor or link.node_id in view.live or origin_of(floor) != link.node_id:
             return True
-        if not view.exclusive or not ring.needs_majority or store.backing is not None or merges_all_writes(store):
+        if not view.exclusive or self._recorded.cache_nodes <= _PAIR or store.backing is not None or merges_all_writes(store):
             return True
         count = self._replicator.replicas_of(store)
         recorded = self._recorded.outcomes(link.node_id, count).get(link.node_id, Outcome.UNKNOWN)
