@@ -620,6 +620,8 @@ def test_no_plan_ends_with_a_node_that_is_stopping():
     assert (cluster.state.plan is not None, cluster.state.in_ring(3)) == (True, False)
 
 
+@pytest.mark.medium
+@at_each_level
 def test_a_plan_waits_for_the_new_copies_of_a_store_with_fewer_replicas():
     cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2", "raft.out_after=6")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
