@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.changes.outbox import merged
+from hypercache.changes.outbox import Change, merged
 from hypercache.changes.stamps import origin_of
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.store.replica import REVISIONS_COUNT
@@ -14,7 +15,6 @@ from hypercache.store.replica import REVISIONS_COUNT
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from hypercache.changes.outbox import Change
     from hypercache.replication._copies.copies import Copies
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.store import Store
@@ -27,7 +27,8 @@ class OwnWrites(Sink):
     """A record's stamp shows which node has written it, and when. So a node that reaches its replicas keeps one stamp per store.
 
     A stamp does not show whether only the deadline has changed, and it ends with the key's expiry. So a node that has not heard
-    from a majority for ``silence`` seconds also lists the keys whose deadlines it sets, until its copies are attached again.
+    from a majority for ``silence`` seconds also lists the keys whose deadlines it sets, until its copies are attached again. The
+    list begins with the unacknowledged deadline changes.
     """
 
     needs_swapped_keys = False
@@ -99,9 +100,20 @@ class OwnWrites(Sink):
         was_listing, self._is_listing = self._is_listing, must_list
         if must_list and not was_listing:
             self._replicator.changes.add(self, invalidated=True)
+            self._list_unacknowledged()
         elif was_listing and not must_list:
             self._replicator.changes.remove(self)
             self._deadlines.clear()
+
+    def _list_unacknowledged(self) -> None:
+        """Follow each key's deadline changes back to the stamp of its value."""
+        for store, until, batch in reversed(self._replicator.retimed):
+            listed = self._deadlines.setdefault(store.name, {})
+            for key, follows in batch.items() if self._copies.is_one_way(store) else ():
+                stamp = store.table.stamp_of(key)
+                oldest = listed[key].follows if key in listed else stamp
+                if follows < oldest <= until:
+                    listed[key] = Change(follows, stamp, store.floor)
 
     def _lacks_majority(self) -> bool:
         ring, now = self._replicator.ring, self._anti_entropy.clock.seconds()
@@ -123,6 +135,9 @@ class OwnWrites(Sink):
             while watches := list(filter(self._is_awaited, watches)):
                 yield
             self._replicated = stamps
+            retimed = self._replicator.retimed
+            while retimed and retimed[0][1] <= stamps.get(retimed[0][0].name, math.inf):
+                retimed.popleft()
             self._doubt_count = max(0, self._doubt_count - 1)
 
     def _is_awaited(self, watch: AckWatch) -> bool:

@@ -22,6 +22,9 @@ UNIT_REFUSALS_MAX_COUNT: Final = 4
 UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 """Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
 
+# Unacknowledged batches of deadline changes that a node remembers. An older change is offered as a write of the value.
+RETIMED_BATCHES_MAX_COUNT: Final = 4096
+
 # How long a non-member's changes to other nodes' slots wait for ReportAnySlot. It outlasts an election.
 NON_MEMBER_WAIT_SECONDS: Final = 5.0
 

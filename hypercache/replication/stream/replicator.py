@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import deque
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -26,7 +27,12 @@ from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream._assumed_bases import AssumedBases
 from hypercache.replication.stream._begun_requests import BegunRequests
-from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT, SCRIPT_SENDS_PER_SECOND, SWAP_HINTS_MAX_COUNT
+from hypercache.replication.stream._limits import (
+    RETIMED_BATCHES_MAX_COUNT,
+    SCRIPT_SENDS_BURST_COUNT,
+    SCRIPT_SENDS_PER_SECOND,
+    SWAP_HINTS_MAX_COUNT,
+)
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream.peer_feed import PeerFeed
@@ -121,6 +127,8 @@ class RingReplicator(Sink):
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
         begun: the forwarded requests whose writes these units may have.
+        retimed: the latest batches of deadline changes: the store, its stamp after the batch, and each key's stamp before it.
+            `hypercache.replication._copies.own_writes` removes those that the replicas have.
         withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
         keeps_back: returns whether a member must not get a key that was queued under an earlier ring, in a unit or outside.
         is_settled: returns True only if `keeps_back` holds for no key of a unit.
@@ -182,6 +190,7 @@ class RingReplicator(Sink):
         # Positions start at the time, so that those of two boots differ.
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
         self.begun = BegunRequests()
+        self.retimed: deque[tuple[Store, int, Mapping[bytes, int]]] = deque(maxlen=RETIMED_BATCHES_MAX_COUNT)
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
         self._assumed_bases = AssumedBases(self._now_ms())
@@ -469,8 +478,14 @@ class RingReplicator(Sink):
         self._assumed_bases.on_changed(store, whole, self._feeds_in_sync)
         self._collected.append((store, whole, deadlines))
         self.position.covering = self.position.last + 1
+        if deadlines:
+            self.note_retimed(store, {key: change.follows for key, change in deadlines.items()})
         if self.traced.traces:
             self._queue_collected()
+
+    def note_retimed(self, store: Store, follows: Mapping[bytes, int]) -> None:
+        """Add the deadline changes that were just read from a store's journal to `retimed`."""
+        self.retimed.append((store, store.stamp, follows))
 
     def _feeds_in_sync(self) -> list[Feed]:
         live = self.ring.committed.live

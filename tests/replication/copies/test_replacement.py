@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from hypercache.changes.apply import RETRY_LATER, Applier
+from hypercache.changes.dispatcher import Sink
 from hypercache.replication._copies.copies import Copies
 from hypercache.slots import slot_of
 from hypercache.store import Store
@@ -334,6 +335,39 @@ def test_a_new_deadline_does_not_make_an_unreplicated_value_later(is_deleted, ex
         for_each_key(cluster.client(3), "EXPIRE", seconds)
     settle(cluster)
     assert values(cluster) == {expected}
+
+
+@pytest.mark.parametrize("is_queued", [False, True], ids=["sent at once", "queued"])
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ([("EXPIRE", 100)], None),
+        ([("EXPIRE", 100), ("PERSIST",)], None),
+        ([("EXPIRE", 100), ("SET", "own")], b"own"),
+        ([("EXPIRE", 100), ("SET", "own"), ("EXPIRE", 200)], b"own"),
+    ],
+)
+def test_a_deadline_is_told_from_a_value_before_a_partition_is_noticed(is_queued, commands, expected):
+    cluster = sharded("replication.outbox=1")
+    key = cluster.key_of(3).decode()
+    client = cluster.client(3)
+    client.ask("SET", key, "old")
+    cluster.run(0.5)
+    if is_queued:
+        cluster.node(3).sharding.replication.replicator.changes.add(Sink())
+    cluster.partition([3], [1, 2])
+    for name, *arguments in commands:
+        assert client.ask(name, key, *arguments) in (1, b"OK")
+        cluster.run(0.01)
+    fail_over(cluster, 3)
+    cluster.run(5.0)
+    if expected is None:
+        assert cluster.ask(1, "DEL", key) == 1
+    for_each_key(cluster.client(1), "DEL")
+    cluster.run(0.1)
+    lose_tombstones(cluster, 1, 2)
+    settle(cluster)
+    assert values(cluster, [key]) == {expected}
 
 
 @with_histories
