@@ -15,7 +15,7 @@ QUORUM_PLAN_SECONDS: Final = 0.02
 # Before a planned change of primaries: how long pending writes may take to finish, and how long new commands are held back.
 QUORUM_DRAIN_SECONDS: Final = 0.5
 QUORUM_PAUSE_SECONDS: Final = 1.5
-# A replica stops waiting to catch up with a slot whose takeover has lasted for so many leases.
+# A replica that catches up waits for the takeovers of its slots for so many leases in total.
 QUORUM_STUCK_LEASES_COUNT: Final = 4
 # Old tombstones are collected only after all nodes have been up for this long.
 QUORUM_WHOLE_SECONDS: Final = 600.0

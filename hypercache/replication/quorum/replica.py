@@ -67,7 +67,7 @@ class QuorumReplica:
         caught_up: 1 for each slot that has matched its primary since this boot. Data recovered from disk may lack writes that other
             replicas acknowledged since.
         in_takeover: 1 for each slot whose primary was still taking it over at the last comparison.
-        takeover_seen_at: when a slot was last added to `in_takeover`, in seconds.
+        takeover_seen_at: since when `in_takeover` has had any slot, in seconds.
     """
 
     def __init__(self, node: QuorumNode, keyspace: Keyspace, store: Store, synced: SlotViews) -> None:
@@ -86,6 +86,8 @@ class QuorumReplica:
         """Report the synced epochs of slots, and whether their digests equal the primary's."""
         synced, caught_up = self._synced, self.caught_up
         in_takeover = self.in_takeover
+        if 1 not in in_takeover:
+            self.takeover_seen_at = self._node.seconds()
         missing: list[int] = []
         held: dict[tuple[int, bool], list[int]] = {}
         for each in message.slots:
@@ -94,10 +96,7 @@ class QuorumReplica:
                 return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "invalid slot, or the numbers of slots and digests differ")
             for slot, digest, other in zip(slots, digests_of(self._store, slots), remote, strict=True):
                 equal = digest == other
-                if epoch:
-                    in_takeover[slot] = 0
-                elif not in_takeover[slot]:
-                    in_takeover[slot], self.takeover_seen_at = 1, self._node.seconds()
+                in_takeover[slot] = not epoch
                 if equal and epoch:
                     synced.reach(slot, epoch)
                     caught_up[slot] = 1

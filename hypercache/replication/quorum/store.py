@@ -151,6 +151,8 @@ class QuorumStore:
         had = int.from_bytes(primary.owned) | int.from_bytes(primary.unserved)
         stays = had & mine & ~changed
         primary.step_down(slots_in(had & ~stays))
+        for slot in slots_in(int.from_bytes(self.replica.in_takeover) & (mine | ~view.slots_of(count))):
+            self.replica.in_takeover[slot] = 0
         self._continue_epochs(before, view)
         now = self._node.seconds()
         leases_end = successor_wait(now, self._node.longest_lease())

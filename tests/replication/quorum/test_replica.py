@@ -44,6 +44,9 @@ class Node:
         self.requests: list[tuple[QuorumPull, Callable[[Any], None]]] = []
         self.notifications: list[Any] = []
 
+    def seconds(self) -> float:
+        return 0.0
+
     def is_linked(self, node_id: int) -> bool:
         return True
 
@@ -110,3 +113,15 @@ def test_pull_that_could_not_be_sent_is_retried() -> None:
     lagging.replica.resume()
     lagging.respond()
     assert lagging.replica.caught_up[SLOT]
+
+
+def test_the_wait_for_takeovers_does_not_begin_again_with_each_slot() -> None:
+    lagging = LaggingReplica()
+
+    def probe(seconds: float, slot: int, epoch: int) -> float:
+        lagging.node.seconds = lambda: seconds
+        compared = ComparedSlots(epoch, False, slots_as_bytes([slot]), digests_as_bytes([0]))
+        lagging.replica.compare(PRIMARY, QuorumCompare(lagging.node.version, "default", (compared,)))
+        return lagging.replica.takeover_seen_at
+
+    assert [probe(1, 1, 0), probe(2, 2, 0), probe(3, 1, EPOCH), probe(4, 2, EPOCH), probe(5, 3, 0)] == [1, 1, 1, 1, 5]
