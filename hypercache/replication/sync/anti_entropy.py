@@ -444,6 +444,8 @@ class AntiEntropy:
             return 0
         slots = [each.slot for each in request.slots]
         to_send, hashes, older = compare_slots(store, slots, request.records)
+        if given_up := self._given_up_by(node_id, store.name, slots, view):
+            to_send = [key for key in to_send if slot_of(key) not in given_up]
         everything, wanted = wanted_records(hashes, link.longest[SlotPullResponse.TYPE])
         code = 0
         if wanted and self.leftovers is not None:
@@ -464,6 +466,14 @@ class AntiEntropy:
         else:
             sent(0, True)
         return (len(to_send) + len(request.records)) // READS_PER_WRITE
+
+    def _given_up_by(self, node_id: int, name: str, slots: Sequence[int], view: int | None) -> set[int]:
+        """Return those of some slots that a member in sync compares before it drops them. Records would only make it torn."""
+        ring = self.replicator.ring
+        if ring.view is not ring.committed or view != ring.view.version or node_id not in ring.view.live:
+            return set()
+        primaries = ring.view.of(name).primaries
+        return {slot for slot in slots if primaries[slot] != node_id}.difference(self.held_by(node_id, name, slots))
 
     def _is_primary(self) -> bool:
         view = self.replicator.ring.view

@@ -46,6 +46,18 @@ def test_former_slot_is_kept_if_its_primary_did_not_hold_it_during_the_sync():
     assert (cluster.ask(2, "GET", key), replication.repair.dropped) == (b"only copy", 1)
 
 
+def test_node_gets_no_records_of_a_former_slot_that_would_tear_its_other_slots():
+    cluster = SimulatedCluster(2, "replication.replicas=1", "replication.repair_interval=1")
+    key, replication = cluster.key_of(2), cluster.node(1).sharding.replication
+    store = cluster.node(1).keyspace.stores["default"]
+    store.put(key, b"old")
+    store.dirty.clear()
+    cluster.run(0.01)
+    cluster.ask(2, "SET", key, "new")
+    cluster.wait(lambda: replication.repair.dropped)
+    assert (cluster.counts(), cluster.ask(1, "GET", key), replication.anti_entropy.records) == ([0, 1], b"new", 0)
+
+
 def repair_of_many_stores():
     """Return the repair of a primary of several stores, once it has planned a round."""
     cluster = SimulatedCluster(2, "cluster.sharding=off", "replication.repair_interval=1")
