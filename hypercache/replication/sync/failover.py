@@ -70,7 +70,7 @@ class FailedNode(msgspec.Struct, eq=False):
     outcome: Outcome = Outcome.PENDING
     awaited: set[int] = set()  # the replicas that have not responded yet
     responses: list[FailoverResponse] = []
-    supplied: set[int] = set()  # the replicas for which the keys that they lack were queued
+    supplied: set[int] = set()  # the replicas for which keys or floors that they lack were queued
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
     begun: bytes = b""  # as in the last unit
@@ -368,6 +368,8 @@ class Failover:
             return self._response(failed, peer, supplied=True)
         if request.torn or not self._supply(failed, peer, request.position):
             return self._response(failed, peer, supplied=False)
+        if peer not in failed.supplied and not self._owes(peer, failed.node_id):
+            return self._response(failed, peer, supplied=True)
         result: Deferred[Message] = Deferred()
         watch = AckWatch(self._replicator.peers[peer])
         feed = watch.peer.feed
@@ -400,8 +402,9 @@ class Failover:
             # WAIT does not count a branch, so only the units before it may be confirmed.
             if keys != missing and position < self._branched_at.get(failed.node_id, failed.position):
                 return False
-            failed.supplied.add(peer)
             self._queue(peer, keys)
+            if feed.floors.queued or any(keys.values()):
+                failed.supplied.add(peer)
         feed.prompt()
         replicator.poke()
         return True

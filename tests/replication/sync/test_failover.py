@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
+from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.ring import View
@@ -111,6 +112,20 @@ def test_the_failure_of_an_idle_node_leaves_the_others_in_sync() -> None:
         bank.run(0.01)
         assert all(bank.state.members[number].may_be_primary for number in bank.running())
     assert not bank.state.members[idle].is_alive
+
+
+def test_a_replica_that_lacks_only_units_of_other_slots_does_not_wait_for_a_feed() -> None:
+    bank = Bank("on", size=4)
+    view = bank.node(1).sharding.ring.view
+    holders = {key: view.holders(slot_of(key.encode()), 3) for key in map(str, range(100))}
+    key = next(key for key, nodes in holders.items() if nodes[0] == bank.first and bank.third not in nodes)
+    assert bank.ask(bank.first, "SET", key, 1) == b"OK"
+    bank.run(0.01)
+    with patch.object(AckWatch, "is_in_sync", lambda _: False):
+        bank.kill(bank.first)
+        bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+        bank.run(2.0)
+    assert bank.node(bank.third).sharding.replication.failover.failed[bank.first].outcome is Outcome.IN_SYNC
 
 
 def test_a_restarted_primary_does_not_catch_up_before_its_failover() -> None:
