@@ -50,7 +50,7 @@ class Copies:
         stores: the copies by store, or under `OTHER_STORES`. It is empty until the cluster has recorded this boot at level 6.
         is_settled: whether this node is in sync, and all its copies are attached; always true below the feature level.
         began_empty: whether this boot has started without any data or history.
-        changed: called after the copies, the ring or the result of `must_step_down` have changed.
+        changed: called after the copies, the ring or the result of `must_step_down` or `must_hold` have changed.
         elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
             which no reachable copy had any history.
         unclean: called with a store and slots whose transactions may be torn, after an election or a merge was logged.
@@ -195,6 +195,12 @@ class Copies:
         """Return True if this node has a branch that it cannot compare while it is in sync."""
         is_current = self._ring.view is self._ring.committed and not self._failover.pending
         return is_current and any(self._blocked(name) or each.former_branches for name, each in self.stores.items())
+
+    def must_hold(self) -> bool:
+        """Return True if this node must step down, or is the primary of a branch that no running failover keeps from clients."""
+        if not self._failing or self._ring.view is not self._ring.committed:
+            return self.must_step_down()
+        return any(each.own_branches & ~self._in_failover(name, each) for name, each in self.stores.items())
 
     def unmet(self, group: str) -> int | None:
         """Return the slots that the stores of a sync group must compare with their primaries; None below the feature level."""
@@ -493,7 +499,8 @@ class Copies:
 
     def _publish(self, *, is_urgent: bool) -> None:
         committed = self._committed
-        current = (committed, self._ring.view, self.must_step_down(), *(each.table for each in self.stores.values()))
+        tables = (each.table for each in self.stores.values())
+        current = (committed, self._ring.view, self.must_step_down(), self.must_hold(), *tables)
         if current == self._published:
             return
         self._published, self._encoded = current, b""

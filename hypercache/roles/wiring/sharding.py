@@ -263,8 +263,8 @@ class ShardingWiring(DataPlane):
         return is_cut_off or self.replication.copies.is_branch(node_id)
 
     def _hold_branches(self) -> None:
-        """Hold all commands while this node is the primary of a branch, until it has stepped down."""
-        must_hold = self.replication.copies.must_step_down()
+        """Hold all commands while this node is the primary of a branch, until it has adopted that or stepped down."""
+        must_hold = self.replication.copies.must_hold()
         if must_hold != self._holds_branches:
             self._holds_branches = must_hold
             self.serving.record(
@@ -317,7 +317,7 @@ class ShardingWiring(DataPlane):
         # A successor with a branch would serve that in place of this node's copy.
         is_behind = self.replication.failover.is_behind and not self.replication.copies.has_branched_replica()
         lacks_writes = is_behind or self.replication.groups.is_stuck
-        yields_branches = self._holds_branches and not self.replication.failover.is_needed
+        yields_branches = self.replication.copies.must_step_down() and not self.replication.failover.is_needed
         return self.quorum.can_reach_majority() and not (lacks_writes or yields_branches)
 
     def sick_members(self) -> Collection[int]:

@@ -155,3 +155,30 @@ def test_a_replica_that_is_behind_a_branch_does_not_lose_its_own_slots_to_it():
     bank.run(2.0)
     settle(bank)
     assert (values(bank, [key]), bank.balances(bank.third)) == ({b"kept"}, [70, 130, 100])
+
+
+def test_a_branch_is_not_served_while_the_failover_of_another_node_goes_on():
+    bank = Bank("on", size=5)
+    other = max(set(bank.running()) - set(bank.replicas))
+    for number in bank.running():
+        bank.partition([number], set(bank.running()) - {number})
+    bank.kill(bank.first)
+    bank.run(3.0)
+    bank.transfer(bank.second, 1, 2, 5)
+    failover, answer, delayed = bank.node(bank.second).sharding.replication.failover, Failover.answer, {bank.first, other}
+
+    def answer_later(self, peer, request, version):
+        is_delayed = request.node_id in delayed and peer == bank.second
+        return GenericError(ErrorCode.STALE_RING, 0, "later") if is_delayed else answer(self, peer, request, version)
+
+    with patch.object(Failover, "answer", answer_later):
+        bank.heal()
+        bank.wait(lambda: failover.pending == {bank.first})
+        bank.kill(other)
+        bank.wait(lambda: failover.pending == delayed)
+        replies = bank.send(bank.second, "INCR", bank.accounts[1])
+        delayed.remove(bank.first)
+        bank.wait(lambda: failover.pending == delayed)
+        bank.run(0.5)
+        assert replies == []
+    assert bank.wait_reply(replies) == 101
