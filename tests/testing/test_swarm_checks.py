@@ -206,6 +206,14 @@ def test_a_slot_election_needs_an_outage_of_all_replicas(fault: Any, time: int, 
     assert losses_after(fault).may_elect(SHARDED, time) is expected
 
 
+@pytest.mark.parametrize(("first_outage", "expected"), [((8, 10), True), ((1, 3), False)])
+def test_a_successor_with_a_branch_stays_behind_during_another_outage_of_all_links(first_outage, expected):
+    first, second = ({each for each in ALL_LINKS if node in each} for node in (1, 2))
+    cuts = (*first_outage, ALL_LINKS), (10, 11, first), (11, 16, ALL_LINKS), (16, 20, second)
+    losses = losses_after(*((start, end, "cut", links) for start, end, links in cuts))
+    assert losses.may_elect(SHARDED, 17) is expected
+
+
 @pytest.mark.parametrize(("out_after", "paused_at", "expected"), [(3, 15, True), (3, 17, False), (inf, 15, False)])
 def test_a_node_that_was_out_recovers_only_once_the_next_failed_node_is_out(out_after, paused_at, expected):
     losses = losses_after((1, 9, "dead", {2}), CUT_OFF, (paused_at, 30, "paused", {3}), out_after=out_after)

@@ -90,6 +90,7 @@ class Timeline:
         self._recovered_at: dict[int, float] = {}
         self._outage_ends_at = -inf
         self._branches_until = -inf  # the same as `_recovered_at`, for a partition without a majority
+        self._with_majority: Moment | None = None  # the last moment with a majority before that time
 
     @property
     def current(self) -> Outage | None:
@@ -139,10 +140,12 @@ class Timeline:
         if self.current is None:
             self.outages.append(Outage(moment.time))
         outage, conditions = self.outages[-1], moment.conditions
-        if outage.moments and moment.time < self._branches_until:
-            before = outage.moments[-1]
-            was_failing_over = bool(before.behind) and before.separated == before.failed
-            outage.may_lose_successor |= was_failing_over and not moment.failed <= before.behind
+        if not outage.moments or moment.time >= self._branches_until:
+            self._with_majority = None
+        if (before := self._with_majority) is not None:
+            outage.may_lose_successor |= bool(before.behind) and not moment.failed <= before.failed
+        if has_majority:
+            self._with_majority = moment
         removed = outage.moments[-1].behind - conditions.nodes if outage.moments else ()
         outage.moments.append(moment)
         outage.has_restart |= bool(conditions.dead or conditions.stopped or removed)
