@@ -54,6 +54,9 @@ cdef enum:
     EPOLL_PWAIT2 = 441
     EVENTS_COUNT = 256
     ITERATION_NS = 1000000
+    # A unit costs as much as many changes, and in a sharded store every node gets one. So changes are batched for one iteration
+    # per unit of the last flush after the first: for at least one, and for at most this many.
+    BATCHED_ITERATIONS_MAX_COUNT = 4
     # If a timer is due sooner than this, the iteration ends as soon as no socket is ready.
     TIMER_SOON_NS = 5000000
     # A client usually sends its next request soon after a reply. Waiting for it here is cheaper than a reactor iteration, but
@@ -244,6 +247,7 @@ cdef class EventLoop:
 
     Attributes:
         is_busy: whether requests arrive often enough to wait for the next one.
+        batch_ns: the time from the last flush of changes to the next, while requests keep coming.
         cycles: times the work between two polls; None for no timing.
     """
 
@@ -272,6 +276,7 @@ cdef class EventLoop:
     # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
     cdef dict changed
     cdef int64_t flushed_ns
+    cdef readonly int64_t batch_ns
     # A timerfd that interrupts a long wait to flush changes (-1 if waits are short), and its last expiry time.
     cdef int timer
     cdef int64_t timer_ns
@@ -285,7 +290,7 @@ cdef class EventLoop:
 
     def __cinit__(self, int epoll, double busy_wait=NEXT_REQUEST_WAIT_NS / 1e9, double longest=0):
         cdef epoll_event event
-        self.epoll, self.timer = epoll, -1
+        self.epoll, self.timer, self.batch_ns = epoll, -1, ITERATION_NS
         if longest:
             self.timer = event.data.fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC)
             # Edge-triggered, so the timer never has to be read.
@@ -375,8 +380,7 @@ cdef class EventLoop:
             now = monotonic_ns()
             self.is_busy = now - self.served_ns < self.busy_wait_ns
             self.served_ns = now
-            if self.changed and now >= self.flushed_ns + ITERATION_NS:
-                # One flush costs as much as many changes, so changes are batched for 1 ms.
+            if self.changed and now >= self.flushed_ns + self.batch_ns:
                 self.flush_changes()
                 now = monotonic_ns()
             end = min(self.end_ns, began + ITERATION_NS) if self.has_pending_call else self.end_ns
@@ -408,10 +412,10 @@ cdef class EventLoop:
     cdef void arm_flush_timer(self) noexcept:
         """Arm the timer that flushes pending changes to replicas if no request arrives first.
 
-        A shorter epoll timeout would make the kernel set its timer twice per request; this sets it once per millisecond.
+        A shorter epoll timeout would make the kernel set its timer twice per request; this sets it once per flush.
         """
         cdef itimerspec when
-        cdef int64_t late_ns = self.flushed_ns + ITERATION_NS + ITERATION_NS // 2
+        cdef int64_t late_ns = self.flushed_ns + self.batch_ns + ITERATION_NS // 2
         if self.timer >= 0 and self.timer_ns != late_ns:
             self.timer_ns = late_ns
             memset(&when, 0, sizeof(when))
@@ -422,12 +426,14 @@ cdef class EventLoop:
         """Send pending changes to replicas. End the iteration if Python must handle any of them."""
         cdef Table table
         cdef dict changed
+        cdef int64_t units_count = 0
         self.flushed_ns = monotonic_ns()
         changed, self.changed = self.changed, {}
         try:
             for table in changed:
                 if table.change_sender is not None:
-                    table.change_sender.flush_journals(table)
+                    units_count += table.change_sender.flush_journals(table)
+            self.batch_ns = ITERATION_NS * max(1, min(units_count - 1, <int64_t>BATCHED_ITERATIONS_MAX_COUNT))
             for table, each in changed.items():
                 if table.change_sender is None or table.change_sender.has_left(table):
                     self.fast_path_only = False

@@ -121,6 +121,7 @@ cdef class ChangeSender:
     cdef dict plans, stores
     cdef object changes, plan_for, route_for, complete_plan, next_round, note_retimed, traced, deletion_of, begun
     cdef object make_change, make_keys, make_sent
+    cdef int64_t units_count
 
     def __cinit__(self, dict stores not None, changes, replicator, traced, deletion_of, make_change, make_keys, make_sent):
         self.changes, self.plans, self.traced, self.deletion_of = changes, changes.plans, traced, deletion_of
@@ -142,8 +143,16 @@ cdef class ChangeSender:
         if self.send_dirty(plan, table.dirty, requests_acks):
             table.dirty.clear()
 
-    cpdef flush_journals(self, Table table):
-        """Like `send_journal`, and also pass the table's journals to the log. Only the event loop may call it, between rounds."""
+    cpdef int64_t flush_journals(self, Table table) except -1:
+        """Like `send_journal`, and also pass the table's journals to the log. Return the number of units sent.
+
+        Only the event loop may call it, between rounds.
+        """
+        cdef int64_t before = self.units_count
+        self.route_journals(table)
+        return self.units_count - before
+
+    cdef route_journals(self, Table table):
         cdef ReplicationPlan plan
         cdef tuple route = self.plans.get((table,))
         if route is None:
@@ -306,6 +315,7 @@ cdef class ChangeSender:
             for key, stamp in builder.full_values:
                 sender.versions.record_sent(plan.store.name, key, stamp, is_full_value=True)
             sender.add_unit(number, sent)
+            self.units_count += 1
             sender.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, sender, sender.timeout)
         for sender in plan.recipients:
             if requests_acks and sender.window.last_sent == boxed_position:

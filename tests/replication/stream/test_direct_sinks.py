@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache.core import COMPILED, REASON
 from tests.harness.simulated import SimulatedCluster
+from tests.net.reactor.test_event_loop import Served
 from tests.replication.stream.test_change_sender import Steady
 from tests.replication.test_change_dispatcher import Recorder
+from tests.resp.exchange import request
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -37,6 +40,18 @@ def test_local_changes_reach_the_replicas_and_a_direct_sink(net: Network) -> Non
     assert flushed(cluster.store)
     assert (sink.seen, cluster.sent() - before) == ([("changed", "default", [second], [first]), ("turned",)], 2)
     cluster.assert_same()
+
+
+@pytest.mark.parametrize(("nodes", "batch_ms"), [(2, 1), (3, 1), (4, 2), (5, 3), (7, 4)])
+def test_changes_are_batched_for_longer_after_a_flush_to_many_members(net: Network, nodes: int, batch_ms: int) -> None:
+    cluster = Steady(net, nodes, nodes)
+    cluster.store.replicas = nodes
+    before = cluster.sent()
+    with closing(Served()) as served:
+        served.node.keyspace = cluster.writer.keyspace
+        served.connect().sendall(request("SET", cluster.keys[0], "v"))
+        served.event_loop.serve()
+    assert (cluster.sent() - before, served.event_loop.batch_ns) == (nodes - 1, batch_ms * 1_000_000)
 
 
 def test_received_changes_reach_a_direct_sink(net: Network) -> None:
