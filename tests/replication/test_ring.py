@@ -13,6 +13,7 @@ from hypercache.wire.messages import (
     DigestRequest,
     DigestResponse,
     GenericError,
+    JointDigest,
     PulledSlot,
     ReplicateData,
     SlotDigest,
@@ -403,6 +404,28 @@ def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkey
         net.run(1)
         per_second.append(requests.sent - before)
     assert 0 < max(per_second) <= 2 * min(per_second)
+
+
+def test_slots_with_many_changes_are_compared_by_the_digests_of_smaller_groups(
+    net: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = [b"%d" % number for number in range(2000)]
+    for name, value in {"JOINT_SLOTS": SLOTS // 4, "PART_SLOTS": SLOTS // 64, "RECORDS": len(keys) // 16}.items():
+        monkeypatch.setattr(f"hypercache.replication.sync.repair.REPAIR_{name}_COUNT", value)
+    cluster = ReplicaRing(net, 2, 2, repair=2.0)
+    node, other = cluster.nodes
+    net.run(3)
+    singly, jointly = node.metrics.meter(DigestRequest.TYPE), node.metrics.meter(JointDigest.TYPE)
+    before = singly.sent, jointly.sent
+    cluster.write(keys)
+    net.run(4)
+    assert singly.sent == before[0]
+    assert jointly.sent > before[1] + 16
+    cluster.write(keys, b"later")
+    cluster.quiet()
+    lost = next(key for key in keys if cluster.primary(key) is node)
+    other.store().drop_slot(slot_of(lost))
+    net.until(lambda: other.store().get(lost) == b"later", 8)
 
 
 def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:

@@ -36,6 +36,8 @@ REPAIR_RECORDS_COUNT: Final = 1024
 REPAIR_SINGLE_SLOTS_COUNT: Final = 256
 # Slots that share one digest, if at most `REPAIR_RECORDS_COUNT` records in them have changed.
 REPAIR_JOINT_SLOTS_COUNT: Final = 1024
+# Slots that share one otherwise. A slot whose digest is not kept up to date has fewer than 16 records.
+REPAIR_PART_SLOTS_COUNT: Final = REPAIR_RECORDS_COUNT // 16
 
 REPAIR_DOUBT_SECONDS: Final = 1.0
 REPAIR_SUSPECTS_MAX_COUNT: Final = 65_536

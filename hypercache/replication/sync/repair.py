@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from enum import Enum, auto
 from functools import partial
 from itertools import compress, repeat
 from math import ceil, inf
@@ -28,6 +29,7 @@ from hypercache.replication.sync._limits import (
     REPAIR_DOUBT_SECONDS,
     REPAIR_JOINT_SLOTS_COUNT,
     REPAIR_LOOK_SECONDS,
+    REPAIR_PART_SLOTS_COUNT,
     REPAIR_RECORDS_COUNT,
     REPAIR_SINGLE_SLOTS_COUNT,
     REPAIR_STRIKES_COUNT,
@@ -58,8 +60,15 @@ _PLANNED_STEPS_COUNT: Final = 16
 _STAMPED_SLOTS_COUNT: Final = SLOTS // 4
 """Slots per planning step once they are grouped."""
 
-_Chunk = tuple[str, Sequence[int], Sequence[int], bool]
-"""(store, slots, the members that hold them, whether to use one joint digest)."""
+
+class _Way(Enum):
+    JOINT = auto()
+    PART = auto()  # also by a joint digest: some slots of a chunk that had too many records to hash
+    SINGLE = auto()
+
+
+_Chunk = tuple[str, Sequence[int], Sequence[int], _Way]
+"""(store, slots, the members that hold them, how to compare them)."""
 
 _Groups = dict[tuple[tuple[int, ...], frozenset[int]], list[int]]
 """Slots by their other replicas, and by the members that may have their data (`DeletionHorizon.tables_of`)."""
@@ -207,18 +216,19 @@ class Repair:
             and single_slots < REPAIR_SINGLE_SLOTS_COUNT
             and joint_slots < joint_max
         ):
-            name, slots, members, jointly = self._chunks.popleft()
+            name, slots, members, way = self._chunks.popleft()
             self._queued -= len(slots)
             store = self._keyspace.stores.get(name)
             if store is None:
                 continue
-            if jointly:
-                joint_slots += len(slots)
-                self._compare_jointly(members, store, slots)
-            else:
+            if way is _Way.SINGLE:
                 records += sum(map(store.digest_cost, slots))
                 single_slots += len(slots)
                 self._compare(members, name, slots)
+            else:
+                records += REPAIR_RECORDS_COUNT // 2 if way is _Way.PART else 0
+                joint_slots += len(slots)
+                self._compare_jointly(members, store, slots)
         self._recheck_mismatches()
         return self._queued > left
 
@@ -253,7 +263,7 @@ class Repair:
                 stamp = make_stamp(max(0, horizon.of(holders)), 0)
                 stamps.update(dict.fromkeys(slots, stamp if stored is None else min(stamp, stored)))
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
-                self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, True) for i in parts)
+                self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, _Way.JOINT) for i in parts)
                 self._queued += len(slots)
             if moved := self._former_slots(store, view):
                 self._drop_slots(store, list(slots_in(moved)), view.primaries_by(count))
@@ -273,7 +283,7 @@ class Repair:
             self._replicator.request_acks()
         digest = store.joint_digest(slots, REPAIR_RECORDS_COUNT)
         if digest is None:
-            self._compare_singly(members, store, slots)
+            self._compare_in_parts(members, store, slots)
             return
         same: list[int] = []
         in_flight = set(members)
@@ -300,9 +310,18 @@ class Repair:
             members, JointDigest(digest, store.name, numbered(slots)), slots, lambda node_id: partial(on_response, node_id)
         )
 
+    def _compare_in_parts(self, members: Sequence[int], store: Store, slots: Sequence[int]) -> None:
+        """Queue slots that have too many records to hash at once, because writes do not update the digests of small slots."""
+        size = REPAIR_PART_SLOTS_COUNT
+        if len(slots) <= size:
+            self._compare_singly(members, store, slots)
+            return
+        self._chunks.extendleft((store.name, slots[i : i + size], members, _Way.PART) for i in range(0, len(slots), size))
+        self._queued += len(slots)
+
     def _compare_singly(self, members: Sequence[int], store: Store, slots: Sequence[int]) -> None:
         """Queue slots for individual comparison in this round."""
-        self._chunks.extendleft((store.name, some, members, False) for some in self._split(store, slots))
+        self._chunks.extendleft((store.name, some, members, _Way.SINGLE) for some in self._split(store, slots))
         self._queued += len(slots)
 
     def _compare(self, members: Iterable[int], name: str, slots: Sequence[int]) -> None:
