@@ -64,7 +64,7 @@ class Probes:
         ring = self._ring
         if refusal := self._serving.decide(StoreKind.NONE, Request.PROBE).text:
             return refusal
-        missing = ring.view.primaries.count(NO_NODE)
+        missing = ring.view.served_by((NO_NODE,)).bit_count()
         if missing == SLOTS and not ring.view.version:
             return _NOT_JOINED
         if missing == SLOTS or (missing and not has_leader):
