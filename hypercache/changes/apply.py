@@ -10,7 +10,6 @@ from hypercache.changes.record_batches import apply_records
 from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
 from hypercache.changes.version_vectors import Version
-from hypercache.core import COMPILED
 from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
@@ -231,11 +230,9 @@ class Applier:
         except MalformedMessageError:
             return REFUSED
 
-    def apply_synced(self, message: SlotRecords, now_ms: int) -> ReplicateResponse:
-        """Like `apply_records`, but in the compiled core as far as possible."""
-        if not COMPILED:
-            return self.apply_records(message, now_ms)
-        return self._apply_batch(ReplicateData(_RECORDS, 0, message.store, b"", message.encode_payload()), now_ms, reserved=False)
+    def apply_synced(self, name: str, batch: bytes, now_ms: int) -> ReplicateResponse:
+        """Like `apply_records`, for an encoded batch, and in the compiled core as far as possible."""
+        return self._apply_batch(ReplicateData(_RECORDS, 0, name, b"", batch), now_ms, reserved=False)
 
     def open_batch(
         self, name: str, size: int, now_ms: int

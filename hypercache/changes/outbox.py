@@ -130,11 +130,11 @@ class Outbox(Generic[Group]):
     def add_copies(self, group: Group, keys: Iterable[bytes]) -> None:
         """Add keys changed by other nodes, ignoring the limit. A queued local full-record change keeps its metadata."""
         waiting = self._pending.setdefault(group, {})
-        before = len(waiting)
-        for key in keys:
-            queued = waiting.get(key)
-            if queued is None or queued.follows:
-                waiting[key] = COPIED
+        before, copies = len(waiting), dict.fromkeys(keys, COPIED)
+        for key in waiting.keys() & copies.keys():
+            if not waiting[key].follows:
+                del copies[key]
+        waiting.update(copies)
         self.count += len(waiting) - before
 
     def has_any(self, group: Group, keys: Mapping[bytes, object]) -> bool:

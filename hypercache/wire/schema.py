@@ -203,6 +203,12 @@ class Schema:
             self._declared[message_type] = cls
         return cls
 
+    def decode_as(self, cls: type[Message]) -> None:
+        """Make `by_type` return a class that is the same on the wire as the message of its type, but decodes less of it."""
+        if cls is not self._by_type.get(cls.TYPE, cls):
+            declare(cls)
+            self._declared[cls.TYPE] = cls
+
     def by_name(self, name: str) -> type[Message] | None:
         """Return the class with a name, or None if it is unknown."""
         return self._by_name.get(name)

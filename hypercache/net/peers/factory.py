@@ -151,7 +151,7 @@ class PeerFactory(Factory):
         """Create the frame decoder for a new link."""
         settings = self.settings
         return Decoder(
-            self.router.schema,
+            self.router.decoding,
             max_frame=settings.max_frame,
             resync_bytes_max=settings.resync_bytes_max,
             errors_max=settings.errors_max,

@@ -20,10 +20,11 @@ class Router:
     """The message handlers of a node.
 
     Args:
-        handlers: objects that provide `IMessageHandler`.
+        handlers: objects that provide `IMessageHandler`. One with an attribute ``decoded_as`` gets its messages as that class.
 
     Attributes:
         answers: the response-only types. They have no handler and are delivered to the pending request.
+        decoding: the schema with those classes, for the links.
 
     Raises:
         SchemaError: two handlers have the same type.
@@ -31,6 +32,7 @@ class Router:
 
     def __init__(self, schema: Schema, handlers: Iterable[Any] = ()) -> None:
         self.schema = schema
+        self.decoding = schema.extended(())
         self._handlers: dict[int, Any] = {}
         self.answers = schema.answer_types | {GenericError.TYPE}
         for handler in handlers:
@@ -47,6 +49,8 @@ class Router:
             raise SchemaError(f"the type 0x{handler.message_type:02x} already has a handler")
         self._handlers[handler.message_type] = handler
         self.answers -= {handler.message_type}
+        if hasattr(handler, "decoded_as"):
+            self.decoding.decode_as(handler.decoded_as)
 
     def handler_for(self, message_type: int) -> Any | None:
         """Return the handler for a type, or None."""

@@ -199,7 +199,7 @@ class Reassembler:
             raise BusyError("too many fragmented messages are in progress")
         if body is None or not assembly.wanted:
             return None
-        cls = self._link.factory.router.schema.by_type(event.type)
+        cls = self._link.factory.router.decoding.by_type(event.type)
         assert cls is not None
         message: Message = cls.decode_pieces(body)
         return Extended(message, assembly.extension, assembly.total)

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from hypercache.changes.units import Part
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.replication.sync.record_packer import PackedRecords
     from hypercache.store import Store
     from hypercache.wire.messages import ReplicateData
 
@@ -44,9 +45,10 @@ class Gate(Protocol):
         """Return False if the records of a comparison, given as (key, stamp) pairs, must be refused."""
 
 
-def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:
-    """Return the (key, stamp) pairs of a batch, lazily."""
-    return ((each.key, stamp_in(each)) for each in message.records)
+def versions_of(message: SlotRecords | PackedRecords) -> Iterable[tuple[bytes, int]]:
+    """Yield the (key, stamp) pairs of a batch. A packed one is decoded only when the first is needed."""
+    for each in message.records:
+        yield each.key, stamp_in(each)
 
 
 def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, list[tuple[bytes, int]]]:

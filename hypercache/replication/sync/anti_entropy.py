@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from hypercache.changes.apply import RETRY_LATER
+from hypercache.changes.apply import REFUSED, RETRY_LATER
+from hypercache.changes.record_batches import count_in_batch
 from hypercache.core import COMPILED
+from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
 from hypercache.replication.sync._limits import (
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.replication._copies.leftovers import Leftovers
     from hypercache.replication.stream.replicator import Resync, RingReplicator
+    from hypercache.replication.sync.record_packer import PackedRecords
     from hypercache.ring import View
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
@@ -309,21 +312,28 @@ class AntiEntropy:
         return store.slot_digest(slot) if store is not None else 0
 
     def arrived(self, size: int, count: int = 1) -> None:
-        """Account for received sync records. ``size`` is the total of their keys and values, in bytes."""
+        """Account for received sync records. ``size`` is in bytes."""
         self.records += count
         self.pace.spend(size)
 
     # Serving requests
 
-    def take(self, applier: Applier, message: SlotRecords, admit: Callable[[], bool]) -> Deferred[ReplicateResponse]:
+    def take(
+        self, applier: Applier, message: SlotRecords | PackedRecords, admit: Callable[[], bool]
+    ) -> Deferred[ReplicateResponse]:
         """Queue received records for the scheduler, which applies them if ``admit`` allows it. The sender awaits the response."""
         result: Deferred[ReplicateResponse] = Deferred()
 
         def apply() -> int:
-            records = message.records
-            self.arrived(sum([len(each.key) + len(each.value) for each in records]), len(records))
-            result.callback(applier.apply_synced(message, int(self._wall() * 1000)) if admit() else RETRY_LATER)
-            return len(records) // COMPILED_RECORDS_PER_COST if COMPILED else len(records)
+            batch = message.encode_payload()
+            count = count_in_batch(batch)
+            self.arrived(len(batch), count)
+            try:
+                response = applier.apply_synced(message.store, batch, int(self._wall() * 1000)) if admit() else RETRY_LATER
+            except MalformedMessageError:
+                response = REFUSED
+            result.callback(response)
+            return count // COMPILED_RECORDS_PER_COST if COMPILED else count
 
         self.slices.add(apply)
         return result

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from zope.interface import implementer
 
-from hypercache.changes.record_codec import TOMBSTONE, stamp_in
+from hypercache.changes.record_codec import stamp_in
 from hypercache.interfaces import IMessageHandler
 from hypercache.replication.sync._screening import versions_of
+from hypercache.replication.sync.record_packer import PackedRecords
 from hypercache.slots import flags_of, slot_of
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
@@ -20,7 +21,6 @@ from hypercache.wire.messages import (
     HandoverRequest,
     JointDigest,
     SlotPull,
-    SlotRecords,
 )
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class SyncHandler:
     requires_auth = True
 
     def __init__(self, request: type[Message], respond: Callable[[PeerContext, Any], Any]) -> None:
-        self.message_type = request.TYPE
+        self.message_type, self.decoded_as = request.TYPE, request
         self._respond = respond
 
     def handle(self, context: PeerContext, message: Message) -> Any:
@@ -86,7 +86,7 @@ def sync_handlers(
         respond = partial(anti_entropy.serve_pull, context.node_id, message, _view(context), context.stamp)
         return after_relay(context.node_id, respond, _RELAY_FIRST)
 
-    def admit(link: PeerLink, message: SlotRecords, extension: Extension | None) -> bool:
+    def admit(link: PeerLink, message: PackedRecords, extension: Extension | None) -> bool:
         if not stale_writes.accepts(link, message.store, versions_of(message)):
             return False
         stream = inbound.of(link)
@@ -105,7 +105,7 @@ def sync_handlers(
         ),
         SyncHandler(SlotPull, pull),
         SyncHandler(
-            SlotRecords,
+            PackedRecords,
             lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message, context.extension)),
         ),
         SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
@@ -114,12 +114,12 @@ def sync_handlers(
     ]
 
 
-def _repeats_removals(store: Store | None, message: SlotRecords) -> bool:
+def _repeats_removals(store: Store | None, message: PackedRecords) -> bool:
     """Return whether a batch has only the tombstones of removals that a store has already applied. It tears no transaction."""
-    return store is not None and all(
-        each.kind == TOMBSTONE
-        and not store.table.stamp_of(each.key)
-        and stamp_in(each) <= max(store.tombstone(each.key), store.latest_lost_tombstone)
+    if store is None or not message.has_only_tombstones():
+        return False
+    return all(
+        not store.table.stamp_of(each.key) and stamp_in(each) <= max(store.tombstone(each.key), store.latest_lost_tombstone)
         for each in message.records
     )
 

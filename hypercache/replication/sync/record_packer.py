@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import COPIED
+from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import EVICTED, RECORD, RECORD_BYTES, TOMBSTONE, entry
 from hypercache.core import COMPILED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.wire import Message
-from hypercache.wire.kinds import rest
+from hypercache.wire.kinds import length, rest, text, u32
 from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
@@ -23,6 +25,9 @@ if TYPE_CHECKING:
 
 if COMPILED:
     from hypercache.core import _compiled
+
+_KIND_OFFSET: Final = 8
+"""A record's kind follows the lengths of its key and its value."""
 
 
 class PackedStore(Protocol):
@@ -95,18 +100,31 @@ def pack(
     return records, large, size
 
 
-class PackedRecords(Message, frozen=True, gc=False):
-    """A SlotRecords that is encoded already. It is the same on the wire."""
+class PackedRecords(Message, frozen=True, dict=True):
+    """A SlotRecords whose records are decoded only on demand. It is the same on the wire."""
 
     TYPE, ANSWER, IDEMPOTENT = SlotRecords.TYPE, SlotRecords.ANSWER, SlotRecords.IDEMPOTENT
-    PARTS = (rest("payload"),)
-    payload: bytes
+    PARTS = (length("store", 1), u32("number"), text("store"), rest("data"))
+    number: int  # of records
+    store: str
+    data: bytes
+
+    @cached_property
+    def records(self) -> tuple[QuorumRecord, ...]:
+        """The records. Raises MalformedMessageError."""
+        return SlotRecords.decode_payload(self.encode_payload()).records
+
+    def has_only_tombstones(self) -> bool:
+        """Return whether all records are tombstones. It decodes them only if the first one is."""
+        return self.data[_KIND_OFFSET : _KIND_OFFSET + 1] == bytes([TOMBSTONE]) and all(
+            each.kind == TOMBSTONE for each in self.records
+        )
 
 
 def pack_in_core(store: Any, keys: deque[bytes], max_count: int, longest: int) -> tuple[PackedRecords, list[bytes], list[bytes]]:
     """Pop keys like `pack`. Return the message, its keys, and those that the compiled core leaves to `pack`."""
     some = list(islice(keys, max_count))
-    result: tuple[bytes, list[bytes], list[bytes], int] = b"", [], some, len(some)
+    result: tuple[bytes, list[bytes], list[bytes], int] = PROMPT, [], some, len(some)
     # The core stops after the record that exceeds its limit.
     most = longest - DELTA_VALUE_MIN_BYTES - RECORD_BYTES
     if COMPILED and type(store.table) is _compiled.Table and store.conflict_resolver is None and most > DELTA_VALUE_MIN_BYTES:
@@ -116,4 +134,4 @@ def pack_in_core(store: Any, keys: deque[bytes], max_count: int, longest: int) -
     payload, packed, others, count = result
     for _ in range(count):
         keys.popleft()
-    return PackedRecords(payload), packed, others
+    return PackedRecords.decode_payload(payload), packed, others

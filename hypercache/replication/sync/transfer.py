@@ -118,7 +118,7 @@ class RecordTransfer:
             message, keys, others = pack_in_core(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes)
             self._slow += others
             if keys:
-                self._send_batch(link, message, keys, len(message.payload))
+                self._send_batch(link, message, keys, len(message.data))
                 return len(keys) // COMPILED_RECORDS_PER_COST
         records, large, size = pack(store, self._slow, ANTI_ENTROPY_SLICE_COUNT, max_bytes, partial(store.record, packed=True))
         if large:

@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.apply import Applier
+from hypercache.changes.record_batches import count_in_batch
 from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_REST_MAX_SECONDS,
     ANTI_ENTROPY_REST_MIN_SECONDS,
@@ -137,7 +138,7 @@ def test_records_per_iteration_are_limited_while_slots_move(net: Network, monkey
         turns.append(handled - before)
 
     counted(RecordTransfer, "_send_batch", lambda transfer, link, message, keys, size: len(keys))
-    counted(Applier, "apply_synced", lambda applier, message, now_ms: len(message.records))
+    counted(Applier, "apply_synced", lambda applier, name, batch, now_ms: count_in_batch(batch))
     call_later = net.clock.callLater
     monkeypatch.setattr(
         net.clock, "callLater", lambda delay, function, *args, **options: call_later(delay, turn, function, args, options)

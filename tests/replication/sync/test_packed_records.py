@@ -1,0 +1,52 @@
+"""The records of a sync are applied without being decoded."""
+
+import pytest
+
+from hypercache.changes.apply import REFUSED
+from hypercache.changes.record_codec import RECORD, TOMBSTONE, entry
+from hypercache.core import COMPILED, REASON
+from hypercache.replication.sync.record_packer import PackedRecords
+from hypercache.wire.messages import SlotRecords
+from tests.cluster.nodes import GivenRing
+from tests.replication.test_ring import KEYS, ReplicaRing
+
+
+def packed(*kinds):
+    records = tuple(entry(kind, b"key", 5, 0, b"") for kind in kinds)
+    return records, PackedRecords.decode_payload(SlotRecords("books", records).encode_payload())
+
+
+def test_packed_records_are_the_same_on_the_wire():
+    records, message = packed(TOMBSTONE, RECORD)
+    assert (message.store, message.records) == ("books", records)
+    assert message.encode_frame() == SlotRecords("books", records).encode_frame()
+
+
+@pytest.mark.parametrize("kinds", [(TOMBSTONE, TOMBSTONE), (TOMBSTONE, RECORD), (RECORD, TOMBSTONE)])
+def test_has_only_tombstones(kinds):
+    assert packed(*kinds)[1].has_only_tombstones() == (RECORD not in kinds)
+
+
+@pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+def test_new_node_decodes_no_record(net, monkeypatch):
+    ring = GivenRing(2)
+    old = net.replica(1, ring=ring)
+    new = net.replica(2, join=(old,), ring=ring)
+    net.until(lambda: old.linked() and new.linked())
+    ring.become([old])
+    for key in KEYS:
+        old.store().put(key, b"v")
+    net.until(old.is_in_sync)
+    monkeypatch.setattr(SlotRecords, "decode_payload", None)
+    ring.become([old], live=[old, new], pending=[new])
+    net.until(lambda: new.store().count == len(KEYS), 60)
+
+
+@pytest.mark.parametrize("kind", [RECORD, TOMBSTONE])
+def test_truncated_records_are_refused(net, kind):
+    sender, receiver = ReplicaRing(net, 2, 2).nodes
+    data, responses = packed(kind, kind)[1].data, []
+    link = sender.replicator.link_to(receiver.identity.node_id)
+    link.ask(PackedRecords(2, "default", data[:-1]), lambda number, response: responses.append(response))
+    net.until(lambda: responses)
+    assert (responses, receiver.store().count) == ([REFUSED], 0)
