@@ -122,6 +122,8 @@ def test_values_that_look_alike_have_different_keys() -> None:
 
     @dataclasses.dataclass(init=False)
     class Label(str):
+        """Python 3.11.2 cannot generate a docstring for this class."""
+
         language: str
 
     rows, label = Rows(), Label("a")
