@@ -463,6 +463,11 @@ def test_a_primary_that_restarts_in_the_middle_of_a_handover_is_compared_with_fi
     bank.node(bank.first).sharding.replication.groups.stop()
     bank.transfer(bank.successor(), 1, 2, 5)
     bank.node(bank.first).sharding.replication.groups.start()
+    assert bank.balances(bank.second) == [70, 125, 105]
+    # At this level, a primary does not replicate what it has merged. The other replica gets it from background repair.
+    repair = bank.node(bank.second).sharding.replication.repair
+    rounds = repair.rounds
+    bank.wait(lambda: repair.rounds > rounds + 1, seconds=40, step=0.1)
     await_balances(bank, [70, 125, 105])
 
 
