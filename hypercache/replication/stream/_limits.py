@@ -16,6 +16,8 @@ REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
 # Beyond this many parts of a unit, a replica that is catching up or runs an earlier release gets the changes singly.
 UNIT_PARTS_MAX_COUNT: Final = 8192
+# The same for the keys that it has missed, because a unit is encoded in one step.
+UNIT_KEYS_MAX_COUNT: Final = 8192
 # How often a replica may refuse a unit of several stores before they are sent singly.
 UNIT_REFUSALS_MAX_COUNT: Final = 4
 

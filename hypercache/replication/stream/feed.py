@@ -7,6 +7,7 @@ the peer is offline are its hints (hinted handoff).
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.message_builder import (
@@ -22,7 +23,11 @@ from hypercache.changes.outbox import COPIED, Change, Outbox
 from hypercache.changes.record_batches import PROMPT
 from hypercache.limits import REPLICATION_OUTBOX_MAX_COUNT, REPLICATION_WINDOW_BYTES, REPLICATION_WINDOW_COUNT
 from hypercache.replication.send_window import SendWindow
-from hypercache.replication.stream._limits import REPLICATION_RUN_COUNT, REPLICATION_RUN_MIN_COUNT, REPLICATION_SLICE_COUNT
+from hypercache.replication.stream._limits import (
+    REPLICATION_RUN_COUNT,
+    REPLICATION_RUN_MIN_COUNT,
+    REPLICATION_SLICE_COUNT,
+)
 from hypercache.replication.stream.background import BackgroundTraffic
 from hypercache.replication.stream.flushes import FloorQueue, FlushDeletions
 from hypercache.replication.stream.recipient import NullRecipient, Recipient
@@ -263,7 +268,7 @@ class Feed:
         """
         self.writer.number = first
         if self.retry_at_ms and self.retries.due_ms <= now_ms:
-            self._requeue_retries()
+            self._requeue_retries(2 * REPLICATION_SLICE_COUNT)
         if background and self._background.copy.wanted and not self.retries.is_backlogged:
             self._background.copy.begin(stores)
         frames: list[Payload] = []
@@ -413,9 +418,9 @@ class Feed:
         elif not self.retries.add(sent.store, sent.key, sent.change, self.outbox.limit):
             self.on_overflow()
 
-    def _requeue_retries(self) -> None:
-        """Requeue the messages that were waiting for a retry."""
-        keys, floors = self.retries.pop_all()
+    def _requeue_retries(self, max_count: int = sys.maxsize) -> None:
+        """Requeue the floors, and up to ``max_count`` of the keys, that were waiting for a retry."""
+        keys, floors = self.retries.pop_all(max_count)
         self.floors.add(floors)
         for (name, key), change in keys.items():
             self.changed(name, {key: change})

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.backoff import Backoff
@@ -15,7 +17,7 @@ _BACKOFF_MS: Final = Backoff(REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_M
 
 
 class PendingRetries:
-    """Keys and floors that a peer has refused or may not have received. All are retried together.
+    """Keys and floors that a peer has refused or may not have received. All have the same back-off.
 
     Attributes:
         keys: the changes by store and key.
@@ -55,11 +57,11 @@ class PendingRetries:
         self.due_ms = now_ms
         self.attempts = 0
 
-    def pop_all(self) -> tuple[dict[tuple[str, bytes], Change], dict[str, None]]:
-        """Remove and return the keys and the floors."""
-        pending = self.keys, self.floors
-        self.keys, self.floors = {}, {}
-        return pending
+    def pop_all(self, max_count: int = sys.maxsize) -> tuple[dict[tuple[str, bytes], Change], dict[str, None]]:
+        """Remove and return the first ``max_count`` keys, and the floors."""
+        keys = {key: self.keys.pop(key) for key in list(islice(self.keys, max_count))}
+        floors, self.floors = self.floors, {}
+        return keys, floors
 
 
 def backoff_ms(attempts: int) -> int:

@@ -19,7 +19,12 @@ from hypercache.changes.message_builder import EncodedRequest, FrozenPayload
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
 from hypercache.limits import UNIT_MAX_BYTES
-from hypercache.replication.stream._limits import UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT, UNIT_RELOCATIONS_MAX_COUNT
+from hypercache.replication.stream._limits import (
+    UNIT_KEYS_MAX_COUNT,
+    UNIT_PARTS_MAX_COUNT,
+    UNIT_REFUSALS_MAX_COUNT,
+    UNIT_RELOCATIONS_MAX_COUNT,
+)
 from hypercache.replication.stream._relocations import Relocations
 from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
@@ -304,6 +309,9 @@ class UnitFeed(Feed):
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
         stores = self._stores
+        if len(self.outbox) > UNIT_KEYS_MAX_COUNT and self.may_be_torn and not self.recipient.needs_whole_units():
+            self._fall_back()
+            return
         if self.checks_keys or any(stores.get(each.name) is not each for each in self._relocations.stores):
             self.drop_relocations()
             if self._mode is not _Mode.UNITS:

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.journal import drain_journal
-from hypercache.changes.outbox import Change
+from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.record_codec import RECORD, TOMBSTONE
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
 from hypercache.replication.full_mesh import FullMesh
@@ -373,6 +373,19 @@ def test_deferred_change_backs_off_and_is_resent_with_the_current_value() -> Non
     source.answer(1)
     assert source.feed.is_in_sync
     assert source.feed.retry_at_ms == 0
+
+
+def test_many_deferred_changes_are_requeued_in_slices() -> None:
+    source = Source()
+    count = 4 * REPLICATION_SLICE_COUNT + 1
+    for number in range(count):
+        source.feed.retries.add("default", b"%d" % number, COPIED, count)
+    source.feed.retries.end_backoff(NOW_MS)
+    left = []
+    for _ in range(3):
+        source.produce()
+        left.append(len(source.feed.retries.keys))
+    assert left == [2 * REPLICATION_SLICE_COUNT + 1, 1, 0]
 
 
 @pytest.mark.parametrize(("answer", "at_once"), [(LATER, [b"v" * LONG]), (FULL, [])])

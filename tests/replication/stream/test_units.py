@@ -210,6 +210,23 @@ def test_transactions_beyond_all_limits_are_atomic(net: Network, count: int, val
     pair.assert_atomic()
 
 
+@pytest.mark.parametrize("is_in_sync", [False, True])
+def test_many_missed_keys_are_one_unit_only_for_a_replica_in_sync(
+    net: Network, monkeypatch: pytest.MonkeyPatch, is_in_sync: bool
+) -> None:
+    monkeypatch.setattr("hypercache.replication.stream.unit_feed.UNIT_KEYS_MAX_COUNT", 10)
+    pair = Pair(net)
+    pair.away(pair.reader)
+    if not is_in_sync:
+        pair.ring.become(pair.nodes, live=[pair.writer])
+    for number in range(11):
+        pair.store().put(b"%d" % number, b"v")
+    pair.commit()
+    pair.back()
+    pair.quiet()
+    assert (pair.state_of(pair.reader), pair.feed.fallbacks) == (pair.states[-1], 0 if is_in_sync else 1)
+
+
 def test_the_outbox_of_a_replica_that_is_in_sync_is_still_limited(net: Network) -> None:
     pair = Pair(net, outbox=32, replication={"window_bytes": 100})
     pair.writer.membership.links()[0].transport.stuck = True
