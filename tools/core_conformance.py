@@ -93,7 +93,7 @@ if TYPE_CHECKING:
     from hypercache.waiters import Waiters
     from hypercache.wire.decoder import Decoder
     from hypercache.wire.kinds import Count, Entries, Fixed, Length, Number
-    from hypercache.wire.messages import CommandReply, KnownRecord
+    from hypercache.wire.messages import CommandReply
     from hypercache.wire.schema import Message, Schema
     from hypercache.wire.seals import Sealer, Unsealer
 
@@ -101,7 +101,6 @@ if TYPE_CHECKING:
     packing: list[contracts.PackingLike] = [cast("Packing", ...)]
     version: list[contracts.VersionLike] = [cast("IndexVersion", ...)]
     score_version: list[contracts.ScoreVersionLike] = [cast("ScoreVersion", ...)]
-    known_record: list[contracts.KnownRecordLike] = [cast("KnownRecord", ...)]
     tombstones: list[contracts.TombstonesLike] = [cast("Tombstones", ...)]
     missing_keys: list[contracts.MissingKeysLike] = [cast("MissingKeys", ...)]
     fill_leases: list[contracts.FillLeasesLike] = [cast("FillLeases", ...)]

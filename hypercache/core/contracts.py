@@ -91,17 +91,6 @@ class PackingLike(Protocol):
     def zset_max_listpack_value(self) -> int: ...
 
 
-class KnownRecordLike(Protocol):
-    """A record that a peer has."""
-
-    @property
-    def key_hash(self) -> int: ...
-    @property
-    def hlc(self) -> int: ...
-    @property
-    def origin(self) -> int: ...
-
-
 class TombstonesLike(Protocol):
     """The stamps of a store's deleted keys."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import pytest
 
@@ -426,6 +427,21 @@ def test_slots_with_many_changes_are_compared_by_the_digests_of_smaller_groups(
     lost = next(key for key in keys if cluster.primary(key) is node)
     other.store().drop_slot(slot_of(lost))
     net.until(lambda: other.store().get(lost) == b"later", 8)
+
+
+def test_two_nodes_compare_their_slots_from_opposite_ends(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.replication.sync.job._CHUNK_SLOTS_COUNT", 1)
+    cluster = ReplicaRing(net, 2, 2, repair=3600.0)
+    cluster.write(KEYS[:20])
+    cluster.quiet()
+    nodes = sorted(cluster.nodes, key=lambda node: node.identity.node_id)
+    slots = sorted({slot_of(key) for key in KEYS[:20]})
+    for (node, other), expected in zip((nodes, nodes[::-1]), (slots, slots[::-1]), strict=True):
+        anti_entropy = node.replication.anti_entropy
+        with patch.object(anti_entropy, "digest_of", wraps=anti_entropy.digest_of) as digest_of:
+            anti_entropy.sync(other.identity.node_id, slots, lambda job, in_sync: None)
+            cluster.quiet()
+        assert [call.args[1] for call in digest_of.call_args_list] == expected
 
 
 def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:

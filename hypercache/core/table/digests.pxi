@@ -5,6 +5,8 @@
 
 cdef enum:
     DIGESTED_STAMP_BYTES = 16
+    # The hash of a key, and a stamp.
+    LISTED_BYTES = 24
     SHORT_KEY_BYTES = 256
     DIGEST_PREFETCH_COUNT = 16
     # A write does not update the digest of a smaller slot. Hashing that slot once per repair round costs less under load.
@@ -125,28 +127,51 @@ def sum_digests(Table table not None, slots, int64_t now_ms, Py_ssize_t rehash_m
     return total
 
 
-def list_records(Table table not None, slots, make):
-    """Return ``make(hash of the key, clock, origin)`` for each record of some slots."""
-    cdef list listed = []
+def list_records(Table table not None, slots):
+    """Return the records of some slots as encoded `hypercache.wire.messages.KnownRecord` entries."""
+    cdef OutputBuffer out = OutputBuffer(NULL, 0, 0)
+    cdef uint8_t* ptr
     cdef uint32_t index
     cdef Record* record
     cdef RecordArray records
-    for slot in slots:
-        records = RecordArray()
-        records.gather(table.slot_node(slot))
-        for index in range(records.count):
-            record = prefetched(records, index)
-            listed.append(make(listed_hash(record), record.clock, origin_of(record, table.own)))
-    return listed
+    try:
+        for slot in slots:
+            records = RecordArray()
+            records.gather(table.slot_node(slot))
+            for index in range(records.count):
+                record = prefetched(records, index)
+                ptr = <uint8_t*>reserve(&out, LISTED_BYTES)
+                hc_put64(ptr, listed_hash(record))
+                hc_put64(ptr + 8, record.clock)
+                hc_put64(ptr + 16, origin_of(record, table.own))
+                out.size += LISTED_BYTES
+        return PyBytes_FromStringAndSize(out.ptr, out.size)
+    finally:
+        free(out.ptr)
 
 
-def unmatched_records(Table table not None, slots, told):
+def keys_with_hashes(Table table not None, uint32_t slot, hashes):
+    """Return the keys of a slot's records that `list_records` lists with one of these hashes."""
+    cdef list keys = []
+    cdef uint32_t index
+    cdef Record* record
+    cdef RecordArray records = RecordArray()
+    records.gather(table.slot_node(slot))
+    for index in range(records.count):
+        record = prefetched(records, index)
+        if listed_hash(record) in hashes:
+            keys.append(key_of(record))
+    return keys
+
+
+def unmatched_records(Table table not None, slots, bytes told not None):
     """Compare some slots with a peer's `list_records`, and leave out the records that both have.
 
     Returns:
         This table's other records as (hash of the key, stamp, key), and the peer's as (hash of the key, stamp).
     """
-    cdef size_t size = 2 * len(told) + 1, at
+    cdef size_t count = PyBytes_GET_SIZE(told) // LISTED_BYTES, size = 2 * count + 1, at
+    cdef const uint8_t* ptr
     cdef ListedRecord* buckets = <ListedRecord*>calloc(size, sizeof(ListedRecord))
     cdef ListedRecord* found
     cdef list own = []
@@ -157,9 +182,11 @@ def unmatched_records(Table table not None, slots, told):
     if buckets == NULL:
         raise MemoryError
     try:
-        for each in told:
-            key_hash = each.key_hash
-            listed_bucket(buckets, size, key_hash)[0] = ListedRecord(key_hash, Stamp(each.hlc, each.origin), True, False)
+        for at in range(count):
+            ptr = <const uint8_t*>PyBytes_AS_STRING(told) + at * LISTED_BYTES
+            key_hash = hc_u64(ptr)
+            found = listed_bucket(buckets, size, key_hash)
+            found[0] = ListedRecord(key_hash, Stamp(hc_u64(ptr + 8), hc_u64(ptr + 16)), True, False)
         for slot in slots:
             records = RecordArray()
             records.gather(table.slot_node(slot))

@@ -18,8 +18,9 @@ from hypercache.changes.stamps import halves, origin_of
 from hypercache.errors import HyperCacheError, LinkLostError
 from hypercache.replication._copies.rule import Copy
 from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
+from hypercache.replication.sync._packed_pull import KnownRecords
 from hypercache.replication.sync._screening import IndependentKeys
-from hypercache.replication.sync.diff import keys_of, known_records, slot_pull
+from hypercache.replication.sync.diff import keys_of, listed_records, slot_pull
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
 from hypercache.wire import Extension, Message, More, Status
@@ -170,7 +171,7 @@ class Replacement:
 
     async def _overwrite(self, overwrite: _Overwrite, slots: Sequence[int]) -> None:
         node_id, store, omitted = overwrite.node_id, overwrite.store, set(map(xxh64_intdigest, overwrite.stamps))
-        known = tuple(each for each in known_records(store, slots) if each.key_hash not in omitted)
+        known = KnownRecords.of(each for each in listed_records(store, slots) if each.key_hash not in omitted)
         self._overwrites.append(overwrite)
         try:
             pull = slot_pull(store.name, slots, known, self._replicator.link_to(node_id))

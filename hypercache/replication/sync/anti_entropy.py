@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.replication._copies.leftovers import Leftovers
     from hypercache.replication.stream.replicator import Resync, RingReplicator
+    from hypercache.replication.sync._packed_pull import PackedPull
     from hypercache.replication.sync.record_packer import PackedRecords
     from hypercache.ring import View
     from hypercache.store import Keyspace, Store
@@ -408,7 +409,7 @@ class AntiEntropy:
         return checked // READS_PER_WRITE
 
     def serve_pull(
-        self, node_id: int, request: SlotPull, view: int | None, listed_until: int = 0
+        self, node_id: int, request: SlotPull | PackedPull, view: int | None, listed_until: int = 0
     ) -> SlotPullResponse | Deferred[SlotPullResponse]:
         """Send a member the records it lacks in some slots. The response lists the records that this node lacks.
 
@@ -445,7 +446,12 @@ class AntiEntropy:
         return result
 
     def _serve_pull(
-        self, node_id: int, store: Store, request: SlotPull, view: int | None, respond: Callable[[SlotPullResponse], None]
+        self,
+        node_id: int,
+        store: Store,
+        request: SlotPull | PackedPull,
+        view: int | None,
+        respond: Callable[[SlotPullResponse], None],
     ) -> int:
         """Send a member the records it lacks, then respond with those that this node lacks."""
         link = self.replicator.link_to(node_id)

@@ -13,6 +13,7 @@ import xxhash
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
 from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
+from hypercache.replication.sync._packed_pull import KnownRecords, PackedPull
 from hypercache.replication.sync.pulls import later
 from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, WantedRecord
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.store import Store
+
+    _Told = KnownRecords | Sequence[KnownRecord]
 
 if COMPILED:
     from hypercache.core import _compiled
@@ -71,19 +74,25 @@ def summary(store: SlottedStore, slots: Iterable[int]) -> list[tuple[int, int]]:
 
 def known_records(store: SlottedStore | None, slots: Iterable[int]) -> tuple[KnownRecord, ...]:
     """Return the summary of some slots as SlotPull entries; empty if the store does not exist."""
+    return tuple(listed_records(store, slots))
+
+
+def listed_records(store: SlottedStore | None, slots: Iterable[int]) -> KnownRecords:
+    """Like `known_records`, but encoded."""
     if store is None:
-        return ()
-    if (compiled := _compiled_store(store)) is not None:
-        slots = list(slots)
-        buried = [KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp, _ in compiled.tombstones_in(slots)]
-        return (*_compiled.list_records(compiled.table, slots, KnownRecord), *buried)
-    return tuple([KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp in summary(store, slots)])
+        return KnownRecords()
+    if (compiled := _compiled_store(store)) is None:
+        return KnownRecords.of(KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp in summary(store, slots))
+    slots = list(slots)
+    buried = KnownRecords.of(KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp, _ in compiled.tombstones_in(slots))
+    return KnownRecords(_compiled.list_records(compiled.table, slots) + buried.data)
 
 
-def slot_pull(store: str, slots: Iterable[int], records: tuple[KnownRecord, ...], link: PeerLink | None) -> SlotPull:
+def slot_pull(store: str, slots: Iterable[int], records: KnownRecords, link: PeerLink | None) -> PackedPull:
     """Return the request for some slots. It lists no records if they do not fit into a frame, and so gets all."""
-    fits = link is None or len(records) * KNOWN_RECORD_BYTES + _REQUEST_BYTES <= link.longest[SlotPull.TYPE]
-    return SlotPull(store, tuple(map(PulledSlot, slots)), records if fits else ())
+    if link is not None and len(records) * KNOWN_RECORD_BYTES + _REQUEST_BYTES > link.longest[SlotPull.TYPE]:
+        records = KnownRecords()
+    return PackedPull(len(records), store, tuple(map(PulledSlot, slots)), records.data)
 
 
 def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor: int) -> Difference:
@@ -99,7 +108,7 @@ def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor:
     return Difference(set(later(local, remote, floor)), later(remote, local, floor))
 
 
-def compare_slots(store: Store, slots: Sequence[int], told: Sequence[KnownRecord]) -> tuple[list[bytes], list[int], list[bytes]]:
+def compare_slots(store: Store, slots: Sequence[int], told: _Told) -> tuple[list[bytes], list[int], list[bytes]]:
     """Like `compare`, for some slots. Return the owed keys, the wanted hashes, and the wanted keys that have a version here."""
     if not told:
         return keys_of(store, slots, None), [], []
@@ -108,7 +117,7 @@ def compare_slots(store: Store, slots: Sequence[int], told: Sequence[KnownRecord
         held = summary(store, slots)
         owed, wanted = compare(held, told, store.floor)
         return keys_of(store, slots, owed), wanted, keys_of(store, slots, set(wanted))
-    own, theirs = _compiled.unmatched_records(compiled.table, slots, told)
+    own, theirs = _compiled.unmatched_records(compiled.table, slots, KnownRecords.of(told).data)
     own += store.tombstones_in(slots)
     local, remote = {key_hash: stamp for key_hash, stamp, _ in own}, dict(theirs)
     owed, wanted = set(later(local, remote, store.floor)), later(remote, local, store.floor)
@@ -116,7 +125,7 @@ def compare_slots(store: Store, slots: Sequence[int], told: Sequence[KnownRecord
     return [key for key_hash, _, key in own if key_hash in owed], wanted, [key for key_hash, _, key in own if key_hash in older]
 
 
-def unlisted_records(store: Store, slots: Sequence[int], told: Sequence[KnownRecord]) -> dict[int, int]:
+def unlisted_records(store: Store, slots: Sequence[int], told: _Told) -> dict[int, int]:
     """Return the stamps, by key hash, of the records in some slots whose keys a peer has not listed."""
     owed = {xxhash.xxh64_intdigest(key): key for key in compare_slots(store, slots, told)[0]}
     for each in told if owed else ():
@@ -144,5 +153,12 @@ def keys_of(store: SlottedStore, slots: Iterable[int], hashes: Collection[int] |
         return list(chain.from_iterable(map(store.slot_keys, slots)))
     if not hashes:
         return []
-    digest = xxhash.xxh64_intdigest
-    return [key for slot in slots for key in store.slot_keys(slot) if digest(key) in hashes]
+    compiled = _compiled_store(store)
+    if compiled is None:
+        digest = xxhash.xxh64_intdigest
+        return [key for slot in slots for key in store.slot_keys(slot) if digest(key) in hashes]
+    keys: list[bytes] = []
+    for slot in slots:
+        keys += _compiled.keys_with_hashes(compiled.table, slot, hashes)
+        keys += [key for key_hash, _, key in compiled.tombstones_in((slot,)) if key_hash in hashes]
+    return keys

@@ -9,6 +9,7 @@ from zope.interface import implementer
 
 from hypercache.changes.record_codec import stamp_in
 from hypercache.interfaces import IMessageHandler
+from hypercache.replication.sync._packed_pull import PackedPull
 from hypercache.replication.sync._screening import versions_of
 from hypercache.replication.sync.record_packer import PackedRecords
 from hypercache.slots import flags_of, slot_of
@@ -20,7 +21,6 @@ from hypercache.wire.messages import (
     HandoverLagRequest,
     HandoverRequest,
     JointDigest,
-    SlotPull,
 )
 
 if TYPE_CHECKING:
@@ -79,7 +79,9 @@ def sync_handlers(
         respond = partial(anti_entropy.compare_digests, message, context.stamp, _view(context))
         return after_relay(context.node_id, respond, _RELAY_FIRST)
 
-    def pull(context: PeerContext, message: SlotPull) -> Any:
+    def pull(context: PeerContext, message: PackedPull) -> Any:
+        if message.is_truncated:
+            return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "the list of records is truncated")
         if stale_writes.is_unannounced(context.link):
             return _FAILOVER_FIRST
         stale_writes.on_pull(context.link, _view(context))
@@ -103,7 +105,7 @@ def sync_handlers(
         SyncHandler(
             JointDigest, lambda context, message: anti_entropy.compare_joint_digest(message, context.stamp, _view(context))
         ),
-        SyncHandler(SlotPull, pull),
+        SyncHandler(PackedPull, pull),
         SyncHandler(
             PackedRecords,
             lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message, context.extension)),

@@ -23,7 +23,7 @@ from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_SLOTS_FIRST_COUNT,
     HANDOVER_RETRY_SECONDS,
 )
-from hypercache.replication.sync.diff import REMOVED_AT_PRIMARY, REMOVED_BEFORE_HANDOVER, known_records, slot_pull
+from hypercache.replication.sync.diff import REMOVED_AT_PRIMARY, REMOVED_BEFORE_HANDOVER, listed_records, slot_pull
 from hypercache.replication.sync.pulls import Pulls, batch
 from hypercache.replication.sync.transfer import RecordTransfer, send_in_unit
 from hypercache.slots import flags_of, slots_in
@@ -33,11 +33,12 @@ from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
+    from hypercache.replication.sync._packed_pull import PackedPull
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
-    from hypercache.wire.messages import SlotPull
 
 _DIGEST_REQUESTS_MAX: Final = 4
+_CHUNK_SLOTS_COUNT: Final = 512
 READS_PER_WRITE: Final = 4
 """Examining this many records costs about as much as writing one."""
 
@@ -319,8 +320,10 @@ class SyncJob:
             remote &= own | self._anti_entropy.kept_slots(name)
         if own != remote:
             self._pulls.add(name, slots_in(own ^ remote))
-        if own & remote:
-            self._chunks.append((name, tuple(slots_in(own & remote))))
+        slots = tuple(slots_in(own & remote))
+        chunks = [(name, slots[i : i + _CHUNK_SLOTS_COUNT]) for i in range(0, len(slots), _CHUNK_SLOTS_COUNT)]
+        # The member may be comparing the same slots. If the two begin at opposite ends, each lists only half of the keys.
+        self._chunks.extend(chunks if self._anti_entropy.replicator.ring.view.own_id < self.node_id else reversed(chunks))
 
     # Slots
 
@@ -334,16 +337,16 @@ class SyncJob:
         link = anti_entropy.replicator.link_to(self.node_id)
         if replaced := self._replaced(name, slots):
             anti_entropy.keyspace.stores[name].forget_slot_floors(replaced)
-        records = known_records(store, slots)
+        records = listed_records(store, slots)
         pull = slot_pull(name, slots, records, link)
-        fits, listed_until = len(pull.records) == len(records), 0
+        fits, listed_until = pull.number == len(records), 0
         if fits and store is not None and leftovers is not None and leftovers.vouches(store, slots):
             listed_until = store.stamp
         self._request(pull, partial(self._on_pull_response, pull, anti_entropy.replicator.ring.view.version, fits), listed_until)
         return len(records)
 
     def _on_pull_response(
-        self, pull: SlotPull, version: int, summary_fits: bool, number: int, response: Message | RequestError
+        self, pull: PackedPull, version: int, summary_fits: bool, number: int, response: Message | RequestError
     ) -> None:
         name, slots = pull.store, tuple([each.slot for each in pull.slots])
         if self.over:
@@ -364,7 +367,7 @@ class SyncJob:
         else:
             self._slots_done(name, slots, in_sync=is_pulled)
 
-    def _drop_leftovers(self, pull: SlotPull, version: int, response: SlotPullResponse) -> bool:
+    def _drop_leftovers(self, pull: PackedPull, version: int, response: SlotPullResponse) -> bool:
         """Drop the keys that the member has removed. Return False if the pull, made in a ring version, must be repeated."""
         leftovers, replicator = self._anti_entropy.leftovers, self._anti_entropy.replicator
         is_removed = response.error_code & (REMOVED_BEFORE_HANDOVER if self._urgent else REMOVED_AT_PRIMARY)

@@ -7,6 +7,7 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from xxhash import xxh64_intdigest
 
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
@@ -119,6 +120,15 @@ def test_keys_of_returns_all_keys_without_a_hash_filter() -> None:
     store.delete(b"b")
     assert set(keys_of(store, [slot_of(b"a"), slot_of(b"b")], None)) == {b"a", b"b"}
     assert keys_of(store, [slot_of(b"a")], set()) == []
+
+
+def test_keys_of_finds_records_and_tombstones_by_hash() -> None:
+    store = make(5)
+    for key in KEYS:
+        store.put(key, b"v")
+    store.delete(KEYS[0])
+    store.delete(KEYS[1])
+    assert sorted(keys_of(store, [SLOT], {xxh64_intdigest(key) for key in (*KEYS[1:4], b"missing")})) == KEYS[1:4]
 
 
 def test_backfill_completes_once_when_fully_acked() -> None:

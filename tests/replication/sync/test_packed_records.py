@@ -1,12 +1,15 @@
-"""The records of a sync are applied without being decoded."""
+"""The records of a sync are compared and applied without being decoded."""
 
 import pytest
 
 from hypercache.changes.apply import REFUSED
 from hypercache.changes.record_codec import RECORD, TOMBSTONE, entry
 from hypercache.core import COMPILED, REASON
+from hypercache.replication.sync._packed_pull import KnownRecords, PackedPull
+from hypercache.replication.sync.diff import slot_pull
 from hypercache.replication.sync.record_packer import PackedRecords
-from hypercache.wire.messages import SlotRecords
+from hypercache.wire import ErrorCode
+from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, SlotRecords
 from tests.cluster.nodes import GivenRing
 from tests.replication.test_ring import KEYS, ReplicaRing
 
@@ -50,3 +53,18 @@ def test_truncated_records_are_refused(net, kind):
     link.ask(PackedRecords(2, "default", data[:-1]), lambda number, response: responses.append(response))
     net.until(lambda: responses)
     assert (responses, receiver.store().count) == ([REFUSED], 0)
+
+
+def test_packed_pull_is_the_same_on_the_wire():
+    pull = SlotPull("books", (PulledSlot(3), PulledSlot(9)), (KnownRecord(1, 2, 3), KnownRecord((1 << 64) - 1, 5, 6)))
+    assert slot_pull("books", (3, 9), KnownRecords.of(pull.records), None).encode_frame() == pull.encode_frame()
+    assert tuple(PackedPull.decode_payload(pull.encode_payload() + b"later").records) == pull.records
+
+
+def test_truncated_pull_is_refused(net):
+    sender, receiver = ReplicaRing(net, 2, 2).nodes
+    responses = []
+    link = sender.replicator.link_to(receiver.identity.node_id)
+    link.ask(PackedPull(2, "default", (PulledSlot(0),), bytes(24)), lambda number, response: responses.append(response))
+    net.until(lambda: responses)
+    assert responses[0].error_code == ErrorCode.MALFORMED_MESSAGE
