@@ -179,6 +179,13 @@ def test_a_quorum_store_may_need_recovery_only_if_a_majority_has_lost_writes(cra
     assert losses.may_need_recovery(QUORUM) is expected
 
 
+@pytest.mark.parametrize(("cut_until", "expected"), [(12, False), (20, True)])
+def test_a_restarted_node_gets_no_quorum_writes_back_while_another_is_away(cut_until: int, expected: bool) -> None:
+    losses = losses_after((10, 11, "dead", {2}), (10, cut_until, "cut", CUT_OFF[3]), (18, 40, "paused", {3}))
+    losses.timeline.outages[0].crashed = {2}
+    assert losses.may_need_recovery(QUORUM, {3}) is expected
+
+
 @pytest.mark.parametrize(
     ("reply", "is_closed", "expected"),
     [

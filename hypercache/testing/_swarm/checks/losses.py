@@ -184,7 +184,14 @@ class Losses:
         if store.incarnation and outage.crashed:
             # A node that was down when the store was created cannot prove that it has acknowledged nothing.
             unusable.update(*(each.conditions.dead | each.conditions.stopped for each in outage.moments))
-        return any(2 * len(each.behind & unusable) >= store.replicas for each in outage.moments)
+        unfilled: frozenset[int] = frozenset()
+        for moment in outage.moments:
+            behind = moment.behind | unfilled
+            if 2 * len(behind & unusable) >= store.replicas:
+                return True
+            # A node gets the writes that it has lost only from a majority.
+            unfilled = behind & outage.crashed if 2 * len(behind) >= store.replicas else frozenset()
+        return False
 
     def _merges_plain_keys(self, store: StoreSpec) -> bool:
         return store.is_async and not store.is_exclusive and self.scenario.on_partition == "serve"
