@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.internet.task import Clock
 
+from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.testing.sim.clock import NodeClock
 from hypercache.wire.messages import Heartbeat
@@ -90,3 +92,14 @@ def test_the_primary_keeps_serving_if_the_voter_that_it_relies_on_falls_silent()
         cluster.run(0.01)
         cluster.node(primary).keyspace.before_advance()
         assert primary in cluster.serving()
+
+
+def test_loading_the_stores_is_not_reported_as_a_stall() -> None:
+    running, clock = SimulatedCluster(2).node(1).routing.fence, Clock()
+    fence = StallFence(running._log, running._ring, running.serving, running._majority, clock=clock)
+    stalls = []
+    for _ in range(2):
+        clock.advance(10)
+        fence.tick()
+        stalls.append(fence.stalls)
+    assert stalls == [0, 1]

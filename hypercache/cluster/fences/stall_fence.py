@@ -79,6 +79,7 @@ class StallFence:
         self._clock = clock
         self._grace_period = grace_period
         self._ticked_at: float = clock.seconds()
+        self._has_ticked = False  # the time until then is spent on loading the stores
         # The term at the last check, and at the last one before the stall.
         self._term = self._term_before = 0
         # Numbers the confirmations: a read that began before the latest stall proves nothing.
@@ -101,7 +102,7 @@ class StallFence:
     def tick(self) -> None:
         """Note that timers run, and so heartbeats are sent. Call it from a timer, more often than every `seconds`."""
         self.check()
-        self._ticked_at = self._clock.seconds()
+        self._ticked_at, self._has_ticked = self._clock.seconds(), True
         self._majority.renew()
         if not self.serving.is_set(VIEW_UNCONFIRMED):
             self._majority.check()
@@ -112,8 +113,9 @@ class StallFence:
         gap = now - self._ticked_at
         if gap > self.seconds and self._has_stalled(now) and self._ring.committed.other_nodes():
             self._ticked_at = now
-            self.stalls += 1
-            _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
+            if self._has_ticked:
+                self.stalls += 1
+                _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
             self.confirm(Event.STALLED)
         elif now > self._majority.valid_until and not self.serving.is_set(VIEW_UNCONFIRMED):
             self._majority.check()
