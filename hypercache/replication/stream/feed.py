@@ -23,11 +23,7 @@ from hypercache.changes.outbox import COPIED, Change, Outbox
 from hypercache.changes.record_batches import PROMPT
 from hypercache.limits import REPLICATION_OUTBOX_MAX_COUNT, REPLICATION_WINDOW_BYTES, REPLICATION_WINDOW_COUNT
 from hypercache.replication.send_window import SendWindow
-from hypercache.replication.stream._limits import (
-    REPLICATION_RUN_COUNT,
-    REPLICATION_RUN_MIN_COUNT,
-    REPLICATION_SLICE_COUNT,
-)
+from hypercache.replication.stream._limits import REPLICATION_RUN_COUNT, REPLICATION_RUN_MIN_COUNT, REPLICATION_SLICE_COUNT
 from hypercache.replication.stream.background import BackgroundTraffic
 from hypercache.replication.stream.flushes import FloorQueue, FlushDeletions
 from hypercache.replication.stream.recipient import NullRecipient, Recipient
