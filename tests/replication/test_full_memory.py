@@ -176,6 +176,24 @@ def test_an_elected_primary_does_not_wait_until_a_smaller_node_has_its_keys():
     assert (results, store_at(cluster, small).count < store_at(cluster, primary).count) == ([True], True)
 
 
+@pytest.mark.parametrize("fits", [True, False])
+def test_an_elected_primary_waits_for_the_other_copies_only_while_it_has_memory(fits):
+    cluster = limited("lru", "off")
+    written = write(cluster, "a", 400)
+    primary = next(each for each in cluster.running() if store_at(cluster, each).owned is None)
+    for number in set(cluster.running()) - {primary}:
+        cluster.node(number).sharding.is_in_sync = bool
+        cluster.world.log.append(MemberLevel(number, 1, level=False))
+    cluster.run(0.5)
+    cluster.kill(primary)
+    cluster.start(primary)
+    cluster.node(primary).keyspace.maxmemory = LIMIT if fits else LIMIT // 4
+    cluster.run(2.0)
+    assert store_at(cluster, primary).owned is None
+    assert (cluster.node(primary).sharding.replication.groups.given_up == 0) == fits
+    assert (set(store_at(cluster, primary).keys()) == written) == fits
+
+
 def test_a_smaller_node_keeps_its_share_of_the_keys_among_older_members(monkeypatch):
     cluster = limited("lru")
     for peer in cluster.node(3).sharding.replication.replicator.peers.values():

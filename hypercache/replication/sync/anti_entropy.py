@@ -256,6 +256,21 @@ class AntiEntropy:
         committed = self.replicator.ring.committed
         return committed.own_id not in committed.live or self._is_unattached()
 
+    def is_full_until_served(self, name: str) -> bool:
+        """Return True if this node has no memory for a store's records, and holds only slots that it is elected to serve.
+
+        Only a slot's primary evicts, and not before it serves the slot.
+        """
+        store, ring = self._store(name), self.replicator.ring.view
+        if store is None or ring.own_id in ring.live or self.keyspace.evict_for_replica(store):
+            return False
+
+        def is_waiting(each: Store) -> bool:
+            view, count = ring.of(each.name), self.replicator.replicas_of(each)
+            return each.owned is not None and 1 not in each.owned and not view.has(count) & ~view.served_by((ring.own_id,), count)
+
+        return all(is_waiting(each) for each in self.keyspace.stores.values() if each.has_victims)
+
     def is_syncing(self, node_id: int) -> bool:
         """Return True if a sync with the member is running."""
         return bool(self.jobs.get(node_id))

@@ -18,7 +18,7 @@ old primary, so that an empty node does not answer for keys that another node ho
 
 After `HANDOVER_MAX_SECONDS` without progress, an old primary that has stepped down and has not responded gets a failover. Otherwise
 this node steps down. Only if no other replica is in sync does it serve the records that it has. The time in which this node is cut
-off or holds its slots does not count.
+off or holds its slots does not count. An elected primary that has no memory for the other copies, and cannot get any, serves at once.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
@@ -341,6 +341,9 @@ class Handover:
         if self._jobs.get(source) is not job:
             return
         del self._jobs[source]
+        if job.is_out_of_memory and self._may_give_up(source):
+            self._give_up(source, "this node has no memory for the copy of node {id}: serving {count} slots from local data")
+            return
         if not in_sync:
             self._schedule_retry(source)
             return
@@ -370,10 +373,7 @@ class Handover:
         ``pulled`` and ``records`` are the job's slots and the node's synced records when the timer started.
         """
         job, link = self._jobs.get(source), self._anti_entropy.replicator.link_to(source)
-        view = self._anti_entropy.replicator.ring.view.of(self._store)
-        could_serve = not self.holding and view is self._ring.view
-        # A failover has no time limit, and has added the old primary's other slots since this timer started.
-        if not could_serve or source in self._failover.pending or (link is not None and self._clock.seconds() < link.busy_until):
+        if not self._may_give_up(source) or (link is not None and self._clock.seconds() < link.busy_until):
             self._start_timer(source, pulled)
             return
         # The old primary serves a pull within its rate limit, so that one pull can outlast the timer.
@@ -390,10 +390,17 @@ class Handover:
             self._start_timer(source, pulled)
             self.stuck()
             return
-        del self._timeouts[source]
+        self._give_up(source, "node {id} did not hand over {count} slots in time: serving them from local data")
+
+    def _may_give_up(self, source: int) -> bool:
+        could_serve = not self.holding and self._anti_entropy.replicator.ring.view.of(self._store) is self._ring.view
+        # A failover has no time limit, and may have added the old primary's other slots.
+        return could_serve and source not in self._failover.pending
+
+    def _give_up(self, source: int, warning: str) -> None:
         count = self._settle(source, self._by_source.get(source, 0))
         self.given_up += count
-        _log.warn("node {id} did not hand over {count} slots in time: serving them from local data", id=source, count=count)
+        _log.warn(warning, id=source, count=count)
 
     def _has_substitute(self, source: int) -> bool:
         """Return True if this node can step down, and a slot that waits for an old primary has another replica in sync."""

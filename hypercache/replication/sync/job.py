@@ -88,6 +88,7 @@ class SyncJob:
         excused: by store, those that a handover has left out.
         pulled: number of slots that differed and are now in sync.
         has_skipped: whether the member has not got the records of some slot, because it did not hold it.
+        is_out_of_memory: whether it has failed because nobody can make room for the member's records.
         over: whether the job has ended.
     """
 
@@ -105,7 +106,7 @@ class SyncJob:
         self.slot_set = 0
         self.excused: dict[str, int] = {}
         self.pulled = 0
-        self.has_skipped = self.over = False
+        self.has_skipped = self.is_out_of_memory = self.over = False
         self._anti_entropy = anti_entropy
         self._done = done
         self._urgent = urgent
@@ -358,6 +359,10 @@ class SyncJob:
             self._slots_done(name, slots, in_sync=False)
             return
         is_pulled = response.status == Status.SUCCESS
+        if self._urgent and not is_pulled and self._anti_entropy.is_full_until_served(name):
+            self.is_out_of_memory = True
+            self._finish(in_sync=False)
+            return
         # If the summary did not fit in the request, the member saw none of it, so send everything.
         everything = response.everything or (is_pulled and not summary_fits)
         self._moved += response.sent if is_pulled else 0
