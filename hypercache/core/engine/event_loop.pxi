@@ -7,11 +7,6 @@
 # A round reads each ready socket once. An iteration is one call of `EventLoop.serve` and has one or more rounds.
 
 from cpython.exc cimport PyErr_SetFromErrno
-from cpython.memoryview cimport PyMemoryView_GET_BUFFER
-
-from hypercache.limits import REPLY_DELAY_MS
-
-cdef int64_t DELAY_MS = REPLY_DELAY_MS
 
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
@@ -24,14 +19,6 @@ cdef extern from "sys/epoll.h" nogil:
     int epoll_ctl(int epoll, int operation, int fd, epoll_event* event)
     int EPOLLIN, EPOLL_CTL_ADD
     uint32_t EPOLLET, EPOLLRDHUP
-
-cdef extern from "time.h" nogil:
-    struct timespec:
-        long tv_sec
-        long tv_nsec
-    int clock_gettime(int clock, timespec* now)
-    int clock_getres(int clock, timespec* resolution)
-    int CLOCK_REALTIME, CLOCK_REALTIME_COARSE, CLOCK_MONOTONIC, CLOCK_MONOTONIC_COARSE
 
 cdef extern from "sys/timerfd.h" nogil:
     struct itimerspec:
@@ -74,52 +61,9 @@ cdef enum:
     # The most that is read of a large request at once, and the space for what may follow it.
     LARGE_READ_BYTES = 1 << 20
     LARGE_READ_SLACK_BYTES = 1024
-    # Replies with more large strings or more bytes go to Python, which writes them a chunk at a time.
-    LARGE_STRINGS_MAX_COUNT = 32
-    LARGE_STRINGS_MAX_BYTES = 1 << 21
     # A client that sends this much at once is busy. Other clients are served before and between busy ones.
     BUSY_READ_BYTES = 8192
     BUSY_NS = 500000
-
-
-cdef inline int64_t wall_ms() noexcept nogil:
-    cdef timespec now
-    clock_gettime(CLOCK_REALTIME, &now)
-    return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000
-
-
-cdef inline bint is_delayed(int64_t since_ms) noexcept:
-    """Return whether replies to commands that began at a Unix time may need a confirmation. The coarse clock costs 5 ns."""
-    cdef timespec now
-    clock_gettime(CLOCK_REALTIME_COARSE, &now)
-    return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000 - since_ms > DELAY_MS
-
-
-def seconds_by(int clock, double offset):
-    """Return the time of a system clock plus an offset, in seconds."""
-    cdef timespec now
-    clock_gettime(clock, &now)
-    return offset + (now.tv_sec + now.tv_nsec / 1e9)
-
-
-cdef inline int64_t monotonic_ns() noexcept nogil:
-    cdef timespec now
-    clock_gettime(CLOCK_MONOTONIC, &now)
-    return <int64_t>now.tv_sec * 1000000000 + now.tv_nsec
-
-
-cdef inline int64_t coarse_ns() noexcept nogil:
-    """Like `monotonic_ns` at a fraction of its cost, as of the kernel's last tick."""
-    cdef timespec now
-    clock_gettime(CLOCK_MONOTONIC_COARSE, &now)
-    return <int64_t>now.tv_sec * 1000000000 + now.tv_nsec
-
-
-cdef int64_t least_ns_since(int64_t coarse_time) noexcept nogil:
-    """Return the time that has certainly passed since a call of `coarse_ns`."""
-    cdef timespec tick
-    clock_getres(CLOCK_MONOTONIC_COARSE, &tick)
-    return monotonic_ns() - coarse_time - tick.tv_nsec
 
 
 cdef struct Read:
@@ -131,109 +75,7 @@ cdef struct Read:
     uint64_t hashed
 
 
-cdef class EventLoop
 cdef class CycleClock
-
-
-@cython.final
-cdef class ClientConnection:
-    """A client connection served by the event loop.
-
-    Args:
-        engine: runs its requests.
-        protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run,
-            `replies_delayed(since_ms)` may hold the output, and `failed(error)` gets unexpected exceptions.
-        tls: its TLS records; None without TLS.
-    """
-
-    cdef Engine engine
-    cdef object protocol
-    cdef TLSRecords tls
-    # Sequence number of a busy client's last read; 0 if it is not busy.
-    cdef int64_t busy
-    # The event loop that served it last.
-    cdef EventLoop loop
-    cdef int fd
-    # Its replies in the event loop's buffer.
-    cdef const char* buffered
-    cdef size_t buffered_size
-    # When the commands of its unsent replies began, in Unix milliseconds.
-    cdef int64_t since_ms
-
-    def __cinit__(self, Engine engine, protocol, TLSRecords tls=None):
-        self.engine = engine
-        self.protocol = protocol
-        self.tls = tls
-
-    def push(self, bytes message not None):
-        """Send a push message. Anything that cannot be sent now goes to `protocol.push`."""
-        self.release()
-        if self.is_open():
-            self.engine.core.sent += self.write(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
-        else:
-            self.protocol.push(message)
-
-    cdef inline int release(self) except -1:
-        """Send the buffered replies. Must precede any other use of the socket."""
-        cdef size_t size = self.buffered_size
-        if size:
-            self.buffered_size = 0
-            if is_delayed(self.since_ms) and self.protocol.replies_delayed(self.since_ms):
-                self.protocol.push(PyBytes_FromStringAndSize(self.buffered, size))
-            else:
-                self.engine.core.sent += self.write(self.buffered, size)
-        return 0
-
-    cdef ssize_t write(self, const char* data, size_t size) except -1:
-        """Send data and return the number of bytes sent. After a partial write, the protocol takes over the connection."""
-        cdef ssize_t sent = self.send(data, size)
-        if <size_t>sent < size:
-            self.protocol.push(PyBytes_FromStringAndSize(data + sent, size - sent))
-        return sent
-
-    cdef inline ssize_t send(self, const char* data, size_t size) except -1:
-        """Send what the socket accepts and return its size. If the socket is full, Python serves the connection from now on."""
-        cdef ssize_t sent = send_some(self.fd, self.tls, data, size)
-        if <size_t>sent < size or (self.tls is not None and self.tls.has_queued):
-            self.loop.clients[self.fd] = None
-        return sent
-
-    cdef int send_large_replies(self, OutputBuffer* out) except -1:
-        """Send the replies without copying their large strings, if they are few. Unsent bytes remain in `out`."""
-        cdef iovec[2 * LARGE_STRINGS_MAX_COUNT + 1] chunks
-        cdef OutputBuffer rest = OutputBuffer(NULL, 0, 0)
-        cdef Engine engine = self.engine
-        # This reference keeps the chunks valid.
-        cdef list strings = engine.large_strings
-        cdef size_t pos = 0, end
-        cdef int count = 0
-        if len(strings) > LARGE_STRINGS_MAX_COUNT or out.size + engine.large_bytes > LARGE_STRINGS_MAX_BYTES:
-            return 0
-        for end, data in strings:
-            if end > pos:
-                chunks[count] = io_vector(out.ptr + pos, end - pos)
-                count += 1
-            chunks[count] = io_vector(
-                PyBytes_AS_STRING(data) if type(data) is bytes else <char*>PyMemoryView_GET_BUFFER(data).buf, len(data)
-            )
-            count, pos = count + 1, end
-        if out.size > pos:
-            chunks[count] = io_vector(out.ptr + pos, out.size - pos)
-            count += 1
-        try:
-            send_chunks(self.fd, self.tls, chunks, count, &rest)
-            engine.core.sent += out.size + engine.large_bytes
-            engine.large_strings, out.size = None, 0
-            if rest.size or (self.tls is not None and self.tls.has_queued):
-                self.loop.clients[self.fd] = None
-            add(out, rest.ptr, rest.size)
-        finally:
-            free(rest.ptr)
-        return 0
-
-    cdef inline bint is_open(self):
-        """Return whether the event loop currently serves this connection."""
-        return self.loop is not None and self.loop.clients[self.fd] is self
 
 
 @cython.final
