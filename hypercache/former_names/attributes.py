@@ -262,6 +262,7 @@ ATTRIBUTES: Final = {
         }
     },
     "replication.stream.request_writer": {"Sent": {"owed": "backfill", "run": "batch"}},
+    "replication.stream.retries": {"PendingRetries": {"pop_all": "pop_first"}},
     "replication.sync.anti_entropy": {
         "AntiEntropy": {
             "answer_digests": "compare_digests",

@@ -99,6 +99,7 @@ PARAMETERS: Final = {
     "replication.stream.peer_feed": {"PeerFeed.__init__": {"poke": "schedule_flush"}, "PeerFeed.answered": {"answer": "response"}},
     "replication.stream.replicator": {"RingReplicator.owe": {"owed": "backfill"}},
     "replication.sync.anti_entropy": {"AntiEntropy.mend": {"places": "pairs"}},
+    "replication.sync.diff": {"compare": {"told": "listed"}},
     "replication.sync.handlers": {"SyncHandler.__init__": {"answer": "respond"}},
     "replication.sync.handover_source": {"HandoverSource.__init__": {"leveller": "anti_entropy"}},
     "replication.sync.job": {"SyncJob.__init__": {"leveller": "anti_entropy"}, "SyncJob.pull": {"places": "pairs"}},

@@ -164,13 +164,13 @@ def keys_with_hashes(Table table not None, uint32_t slot, hashes):
     return keys
 
 
-def unmatched_records(Table table not None, slots, bytes told not None):
+def unmatched_records(Table table not None, slots, bytes listed not None):
     """Compare some slots with a peer's `list_records`, and leave out the records that both have.
 
     Returns:
         This table's other records as (hash of the key, stamp, key), and the peer's as (hash of the key, stamp).
     """
-    cdef size_t count = PyBytes_GET_SIZE(told) // LISTED_BYTES, size = 2 * count + 1, at
+    cdef size_t count = PyBytes_GET_SIZE(listed) // LISTED_BYTES, size = 2 * count + 1, at
     cdef const uint8_t* ptr
     cdef ListedRecord* buckets = <ListedRecord*>calloc(size, sizeof(ListedRecord))
     cdef ListedRecord* found
@@ -183,7 +183,7 @@ def unmatched_records(Table table not None, slots, bytes told not None):
         raise MemoryError
     try:
         for at in range(count):
-            ptr = <const uint8_t*>PyBytes_AS_STRING(told) + at * LISTED_BYTES
+            ptr = <const uint8_t*>PyBytes_AS_STRING(listed) + at * LISTED_BYTES
             key_hash = hc_u64(ptr)
             found = listed_bucket(buckets, size, key_hash)
             found[0] = ListedRecord(key_hash, Stamp(hc_u64(ptr + 8), hc_u64(ptr + 16)), True, False)

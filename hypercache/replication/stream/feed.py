@@ -416,7 +416,7 @@ class Feed:
 
     def _requeue_retries(self, max_count: int = sys.maxsize) -> None:
         """Requeue the floors, and up to ``max_count`` of the keys, that were waiting for a retry."""
-        keys, floors = self.retries.pop_all(max_count)
+        keys, floors = self.retries.pop_first(max_count)
         self.floors.add(floors)
         for (name, key), change in keys.items():
             self.changed(name, {key: change})

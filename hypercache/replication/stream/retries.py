@@ -57,7 +57,7 @@ class PendingRetries:
         self.due_ms = now_ms
         self.attempts = 0
 
-    def pop_all(self, max_count: int = sys.maxsize) -> tuple[dict[tuple[str, bytes], Change], dict[str, None]]:
+    def pop_first(self, max_count: int = sys.maxsize) -> tuple[dict[tuple[str, bytes], Change], dict[str, None]]:
         """Remove and return the first ``max_count`` keys, and the floors."""
         keys = {key: self.keys.pop(key) for key in list(islice(self.keys, max_count))}
         floors, self.floors = self.floors, {}

@@ -13,7 +13,7 @@ from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-_ENTRY: Final = struct.Struct(">QQQ")
+ENTRY: Final = struct.Struct(">QQQ")
 
 
 class KnownRecords:
@@ -29,13 +29,13 @@ class KnownRecords:
         """Encode some entries, unless they are encoded."""
         if isinstance(records, KnownRecords):
             return records
-        return cls(b"".join([_ENTRY.pack(each.key_hash, each.hlc, each.origin) for each in records]))
+        return cls(b"".join([ENTRY.pack(each.key_hash, each.hlc, each.origin) for each in records]))
 
     def __len__(self) -> int:
-        return len(self.data) // _ENTRY.size
+        return len(self.data) // ENTRY.size
 
     def __iter__(self) -> Iterator[KnownRecord]:
-        return starmap(KnownRecord, _ENTRY.iter_unpack(self.data))
+        return starmap(KnownRecord, ENTRY.iter_unpack(self.data))
 
 
 class PackedPull(Message, frozen=True, gc=False):
@@ -51,9 +51,9 @@ class PackedPull(Message, frozen=True, gc=False):
     @property
     def is_truncated(self) -> bool:
         """Whether it lacks some of the records that it announces."""
-        return len(self.data) < self.number * _ENTRY.size
+        return len(self.data) < self.number * ENTRY.size
 
     @property
     def records(self) -> KnownRecords:
         """The records. As in every message, trailing bytes are ignored."""
-        return KnownRecords(self.data[: self.number * _ENTRY.size])
+        return KnownRecords(self.data[: self.number * ENTRY.size])

@@ -13,7 +13,7 @@ import xxhash
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
 from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
-from hypercache.replication.sync._packed_pull import KnownRecords, PackedPull
+from hypercache.replication.sync._packed_pull import ENTRY, KnownRecords, PackedPull
 from hypercache.replication.sync.pulls import later
 from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, WantedRecord
 
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.store import Store
 
-    _Told = KnownRecords | Sequence[KnownRecord]
+    _Listed = KnownRecords | Sequence[KnownRecord]
 
 if COMPILED:
     from hypercache.core import _compiled
 
-KNOWN_RECORD_BYTES: Final = 24
+KNOWN_RECORD_BYTES: Final = ENTRY.size
 """Encoded size of one entry in a SlotPull."""
 
 REMOVED_AT_PRIMARY: Final = 1
@@ -95,29 +95,29 @@ def slot_pull(store: str, slots: Iterable[int], records: KnownRecords, link: Pee
     return PackedPull(len(records), store, tuple(map(PulledSlot, slots)), records.data)
 
 
-def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor: int) -> Difference:
+def compare(held: Iterable[tuple[int, int]], listed: Iterable[KnownRecord], floor: int) -> Difference:
     """Return the keys that each of two nodes lacks.
 
     Args:
         held: the local (hash, stamp) pairs.
-        told: the peer's entries.
+        listed: the peer's entries.
         floor: entries at or below this stamp are ignored.
     """
     local = dict(held)
-    remote = {each.key_hash: joined(each.hlc, each.origin) for each in told}
+    remote = {each.key_hash: joined(each.hlc, each.origin) for each in listed}
     return Difference(set(later(local, remote, floor)), later(remote, local, floor))
 
 
-def compare_slots(store: Store, slots: Sequence[int], told: _Told) -> tuple[list[bytes], list[int], list[bytes]]:
+def compare_slots(store: Store, slots: Sequence[int], listed: _Listed) -> tuple[list[bytes], list[int], list[bytes]]:
     """Like `compare`, for some slots. Return the owed keys, the wanted hashes, and the wanted keys that have a version here."""
-    if not told:
+    if not listed:
         return keys_of(store, slots, None), [], []
     compiled = _compiled_store(store)
     if compiled is None:
         held = summary(store, slots)
-        owed, wanted = compare(held, told, store.floor)
+        owed, wanted = compare(held, listed, store.floor)
         return keys_of(store, slots, owed), wanted, keys_of(store, slots, set(wanted))
-    own, theirs = _compiled.unmatched_records(compiled.table, slots, KnownRecords.of(told).data)
+    own, theirs = _compiled.unmatched_records(compiled.table, slots, KnownRecords.of(listed).data)
     own += store.tombstones_in(slots)
     local, remote = {key_hash: stamp for key_hash, stamp, _ in own}, dict(theirs)
     owed, wanted = set(later(local, remote, store.floor)), later(remote, local, store.floor)
@@ -125,10 +125,10 @@ def compare_slots(store: Store, slots: Sequence[int], told: _Told) -> tuple[list
     return [key for key_hash, _, key in own if key_hash in owed], wanted, [key for key_hash, _, key in own if key_hash in older]
 
 
-def unlisted_records(store: Store, slots: Sequence[int], told: _Told) -> dict[int, int]:
+def unlisted_records(store: Store, slots: Sequence[int], listed: _Listed) -> dict[int, int]:
     """Return the stamps, by key hash, of the records in some slots whose keys a peer has not listed."""
-    owed = {xxhash.xxh64_intdigest(key): key for key in compare_slots(store, slots, told)[0]}
-    for each in told if owed else ():
+    owed = {xxhash.xxh64_intdigest(key): key for key in compare_slots(store, slots, listed)[0]}
+    for each in listed if owed else ():
         owed.pop(each.key_hash, None)
     return {key_hash: stamp for key_hash, key in owed.items() if (stamp := store.table.stamp_of(key))}
 
