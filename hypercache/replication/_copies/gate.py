@@ -359,6 +359,10 @@ class CopyGate:
             return Verdict.ACCEPT
         if not placement.view.holds(slot, placement.count):
             return unheld
+        has_followed = own.role in (Role.FOLLOWER, Role.BRANCH)
+        if sender.role is Role.BRANCH and has_followed and not self._groups.of(name).handover.waits_for(node_id, slot):
+            # It may have served the slot long ago. Only the old primary's branch continues the last writes.
+            return Verdict.REFUSE
         # A failure ends the stream of a former primary, also in the slots that it had yet to hand over.
         is_own_write = is_own_write and not self._has_failed(node_id)
         known = (each.copies.of(name).at(slot) for each in self._copies.reports.reachable())

@@ -41,7 +41,7 @@ from hypercache.replication._limits import HANDOVER_MAX_SECONDS, MARK_DOWN_SUSPI
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
 from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in, unfinished_in
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, first_of
+from hypercache.slots import SLOTS, first_of, flags_of
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse, HandoverRequest, HandoverResponse
 
@@ -149,6 +149,10 @@ class Handover:
     def by_source(self) -> dict[int, int]:
         """Return the slots that wait for each node."""
         return dict(self._by_source)
+
+    def waits_for(self, source: int, slot: int) -> bool:
+        """Return True if a slot waits for a member."""
+        return bool(self._by_source.get(source, 0) & flags_of((slot,)))
 
     def succeeds(self, source: int) -> bool:
         """Return True if this node waits for slots that the ring has moved here from a member."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication.sync.failover import Failover
@@ -182,3 +183,30 @@ def test_a_branch_is_not_served_while_the_failover_of_another_node_goes_on():
         bank.run(0.5)
         assert replies == []
     assert bank.wait_reply(replies) == 101
+
+
+def test_the_branch_of_an_earlier_primary_is_not_taken_for_that_of_the_failed_one():
+    bank = Bank("on")
+    bank.node(bank.third).sharding.replication.copies.update(
+        "default", ALL_SLOTS, lambda copy: replace(copy, served=copy.open.last)
+    )
+    separate_replicas(bank)
+    bank.transfer(bank.second, 0, 1, 5)
+    bank.transfer(bank.third, 1, 2, 7)
+    expected, answer = bank.balances(bank.second), Failover.answer
+
+    def answer_later(self, peer, request, version):
+        return GenericError(ErrorCode.STALE_RING, 0, "later") if peer == bank.second else answer(self, peer, request, version)
+
+    failovers = [bank.node(number).sharding.replication.failover for number in (bank.second, bank.third)]
+    with patch.object(Failover, "answer", answer_later):
+        bank.heal()
+        bank.wait(lambda: not bank.state.members[bank.first].is_alive)
+        bank.run(1.0)
+        assert [each.pending for each in failovers] == [{bank.first}, set()]
+        replication, key = bank.node(bank.second).sharding.replication, bank.accounts[2].encode()
+        version = key, bank.node(bank.third).keyspace.stores["default"].last_stamp(key)
+        assert not replication.gate.accepts(replication.replicator.link_to(bank.third), "default", [version])
+    settle(bank)
+    bank.start(bank.first)
+    await_balances(bank, expected)
