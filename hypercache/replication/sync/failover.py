@@ -366,7 +366,8 @@ class Failover:
             return FailoverResponse(0, True, False)
         if not request.torn and request.position >= failed.position and not self._owes(peer, failed.node_id):
             return self._response(failed, peer, supplied=True)
-        if request.torn or not self._supply(failed, peer, request.position):
+        # This node may have counted on the step-down of a lagging replica, and serve its own branch by now.
+        if request.torn or peer in failed.lagging or not self._supply(failed, peer, request.position):
             return self._response(failed, peer, supplied=False)
         if peer not in failed.supplied and not self._owes(peer, failed.node_id):
             return self._response(failed, peer, supplied=True)

@@ -142,14 +142,21 @@ def test_the_units_that_a_branch_receives_after_the_partition_do_not_make_it_win
     assert not elected
 
 
-def test_a_replica_that_is_behind_a_branch_does_not_lose_its_own_slots_to_it():
+@pytest.mark.parametrize("asks_late", [False, True])
+def test_a_replica_that_is_behind_a_branch_does_not_lose_its_own_slots_to_it(asks_late):
     bank = Bank("on")
     key = f"{{{bank.key_of(bank.third).decode()}}}"
     bank.stall(bank.third)
     bank.transfer(bank.first, 0, 1, 30)
     separate_replicas(bank)
     assert [bank.ask(bank.third, "SET", key, "kept"), bank.ask(bank.second, "SET", key, "stale")] == [b"OK"] * 2
-    with without_comparisons():
+    answer = Failover.answer
+
+    def answer_later(self, peer, request, version):
+        is_delayed = asks_late and peer == bank.third and (self.pending or not self.failed)
+        return GenericError(ErrorCode.STALE_RING, 0, "later") if is_delayed else answer(self, peer, request, version)
+
+    with without_comparisons(), patch.object(Failover, "answer", answer_later):
         bank.heal()
         bank.wait(lambda: bank.node(bank.third).sharding.replication.failover.is_behind, step=0.0005)
         bank.run(2.0)
