@@ -118,7 +118,8 @@ def test_a_full_cache_refuses_nothing_and_keeps_no_tombstones(sharding, policy):
     assert (len(held(cluster)) > 500, refusals(cluster)) == (True, 0)
     for number in cluster.running():
         assert store_at(cluster, number).tombstones == tombstones[number] <= 20
-        assert 0.95 < usage(cluster, number) <= 1
+    # All have the same keys, but only a node with tombstones has their index.
+    assert 0.95 < max(usage(cluster, number) for number in cluster.running()) <= 1
 
 
 def test_a_key_that_cannot_be_evicted_still_leaves_a_tombstone():
