@@ -179,6 +179,13 @@ def test_a_quorum_store_may_need_recovery_only_if_a_majority_has_lost_writes(cra
     assert losses.may_need_recovery(QUORUM) is expected
 
 
+@pytest.mark.parametrize(("created_at", "expected"), [(5, False), (15, True)])
+def test_a_node_that_has_missed_the_creation_of_a_quorum_store_counts_in_no_majority(created_at: int, expected: bool) -> None:
+    losses = losses_after((10, 20, "dead", {2}), (10, 40, "paused", {3}))
+    losses.created_between[QUORUM] = created_at, created_at + 1
+    assert losses.may_need_recovery(QUORUM, {3}) is expected
+
+
 @pytest.mark.parametrize(("cut_until", "expected"), [(12, False), (20, True)])
 def test_a_restarted_node_gets_no_quorum_writes_back_while_another_is_away(cut_until: int, expected: bool) -> None:
     losses = losses_after((10, 11, "dead", {2}), (10, cut_until, "cut", CUT_OFF[3]), (18, 40, "paused", {3}))

@@ -52,6 +52,7 @@ class Losses:
         self.stores = list(scenario.stores)  # and those that the operator creates
         self.flushes: list[Request] = []  # each FLUSHALL
         self.recovered_at: dict[StoreSpec, float] = {}  # when the operator has accepted the loss in a quorum store
+        self.created_between: dict[StoreSpec, tuple[float, float]] = {}  # for the stores that the operator creates
         self.held_until = inf if scenario.is_held else -inf  # when the operator has raised the feature level
         self.timeline = timeline
 
@@ -181,7 +182,8 @@ class Losses:
         if store.level is not Level.QUORUM:
             return False
         unusable = outage.crashed.union(absent if outage.end == inf else ())
-        if store.incarnation and outage.crashed:
+        first, last = self.created_between.get(store, (-inf, -inf))
+        if first <= outage.end and outage.start <= last:
             # A node that was down when the store was created cannot prove that it has acknowledged nothing.
             unusable.update(*(each.conditions.dead | each.conditions.stopped for each in outage.moments))
         unfilled: frozenset[int] = frozenset()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster_state.state import Level
@@ -198,14 +199,19 @@ class Recreate(StoreAction):
 
     def begin(self) -> None:
         """Send the commands. If one fails, the name is not used again."""
-        old, load = self._store(), self._stage.load
+        old, load, losses = self._store(), self._stage.load, self._stage.losses
         level = self._random.choice(list(Level))
         new = replace(old, level=level, replicas=3, has_resolver=False, is_resharded=False, incarnation=old.incarnation + 1)
         load.remove_store(old)
-        self._stage.losses.stores.append(new)
+        losses.stores.append(new)
 
         def create() -> None:
-            self._send(creation_of(new), lambda: load.add_store(new, self._world.log.state.version))
+            losses.created_between[new] = self._stage.now, inf
+            self._send(creation_of(new), on_created)
+
+        def on_created() -> None:
+            losses.created_between[new] = losses.created_between[new][0], self._stage.now
+            load.add_store(new, self._world.log.state.version)
 
         self._send((STORE, "DROP", old.name), create)
 
