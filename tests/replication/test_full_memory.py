@@ -115,6 +115,7 @@ def test_a_full_cache_refuses_nothing_and_keeps_no_tombstones(sharding, policy):
     assert cluster.ask(1, "DEL", *sorted(held(cluster))[:5]) == 5
     write(cluster, "brief", 5, "PX", 50, value="v")
     cluster.run(1.0)
+    write(cluster, "last", 100, "EX", 1000)
     assert (len(held(cluster)) > 500, refusals(cluster)) == (True, 0)
     for number in cluster.running():
         assert store_at(cluster, number).tombstones == tombstones[number] <= 20
