@@ -610,7 +610,10 @@ class RingReplicator(Sink):
         return positions[0], self._acknowledged(positions[0] - 1, feed)
 
     def send_settled(self) -> None:
-        """Send that position again once no member lacks a change. An idle stream has no later unit. Call it periodically."""
+        """Send that position again once no member lacks a change. An idle stream has no later unit.
+
+        Call it periodically too, because the compiled core handles most acknowledgements.
+        """
         last = self.position.last
         for node_id, peer in self._peers.items():
             feed = peer.feed
@@ -794,6 +797,7 @@ class RingReplicator(Sink):
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
         if feed.checks_keys or feed.overflowed or not feed.is_idle:
             self._poke_for(node_id)
+        self.send_settled()
         self.progress.check_soon()
 
     def _peer_of(self, node_id: int) -> PeerFeed:

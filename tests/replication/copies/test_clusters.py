@@ -686,7 +686,8 @@ def test_that_backlog_also_covers_a_replica_that_had_yet_to_acknowledge_a_change
     replicator.next_round()
     torn.torn = True
     replicator.confirm_in_sync(bank.second)
-    bank.run(1.0)
+    bank.wait(lambda: replicator.feeds[bank.third].is_confirmed, step=0.001)
+    bank.run(0.003)
     assert torn.backlog.covers(other.position)
 
 
