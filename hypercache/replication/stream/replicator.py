@@ -607,7 +607,13 @@ class RingReplicator(Sink):
         """Adapt `next_round` to a member. One whose backlog begins now must know that no other lacks earlier changes."""
         if positions is None or not (isinstance(feed, UnitFeed) and feed.may_be_torn):
             return positions
-        return positions[0], self._acknowledged(positions[0] - 1, feed)
+        settled = self._acknowledged(positions[0] - 1, feed)
+        if settled < positions[0] - 1:
+            # A failover before `send_settled` would make the others step down.
+            for peer in self._peers.values():
+                if peer.feed is not feed:
+                    peer.request_acks()
+        return positions[0], settled
 
     def send_settled(self) -> None:
         """Send that position again once no member lacks a change. An idle stream has no later unit.

@@ -675,19 +675,18 @@ def test_the_backlog_of_a_replica_that_was_torn_covers_the_idle_replicas():
     assert stream.backlog.covers(bank.node(bank.third).sharding.replication.inbound.by_node[bank.first].position)
 
 
-def test_that_backlog_also_covers_a_replica_that_had_yet_to_acknowledge_a_change():
+@pytest.mark.parametrize("round_trip", [0.002, 0.2])
+def test_that_backlog_also_covers_a_replica_that_had_yet_to_acknowledge_a_change(round_trip):
     bank = Bank("on")
     replicator = bank.node(bank.first).sharding.replication.replicator
     torn, other = (bank.node(each).sharding.replication.inbound.by_node[bank.first] for each in (bank.second, bank.third))
-    bank.slow_down(0.2, [bank.first], [bank.third])
-    replicator.feeds[bank.third].resend("default", [bank.accounts[0].encode()])
-    replicator.poke()
-    bank.run(0.01)
+    bank.slow_down(round_trip, [bank.first], [bank.third])
+    bank.send(bank.first, "INCR", bank.accounts[0])
+    bank.run(0.003)
     replicator.next_round()
     torn.torn = True
     replicator.confirm_in_sync(bank.second)
-    bank.wait(lambda: replicator.feeds[bank.third].is_confirmed, step=0.001)
-    bank.run(0.003)
+    bank.run(round_trip + 0.005)
     assert torn.backlog.covers(other.position)
 
 
