@@ -603,17 +603,19 @@ class RingReplicator(Sink):
         ]
         return max(self._settled_position, min([position, *lagging]))
 
-    def _positions_for(self, feed: Feed, positions: tuple[int, int] | None) -> tuple[int, int] | None:
-        """Adapt `next_round` to a member. One whose backlog begins now must know that no other lacks earlier changes."""
+    def _send_to(self, peer: PeerFeed, now_ms: int, positions: tuple[int, int] | None) -> bool:
+        """Call `PeerFeed.send`. A member whose backlog begins now must know that no other lacks earlier changes."""
+        feed, stores = peer.feed, self._keyspace.stores
         if positions is None or not (isinstance(feed, UnitFeed) and feed.may_be_torn):
-            return positions
-        settled = self._acknowledged(positions[0] - 1, feed)
-        if settled < positions[0] - 1:
+            return peer.send(stores, now_ms, positions)
+        position = positions[0]
+        has_more = peer.send(stores, now_ms, (position, self._acknowledged(position - 1, feed)))
+        if feed.lacks_settled and feed.window.last_sent == position:
             # A failover before `send_settled` would make the others step down.
-            for peer in self._peers.values():
-                if peer.feed is not feed:
-                    peer.request_acks()
-        return positions[0], settled
+            for other in self._peers.values():
+                if other is not peer:
+                    other.request_acks()
+        return has_more
 
     def send_settled(self) -> None:
         """Send that position again once no member lacks a change. An idle stream has no later unit.
@@ -732,9 +734,8 @@ class RingReplicator(Sink):
 
     def on_iteration_end(self) -> None:
         """Send to all members whose links can accept data (`Sink`)."""
-        stores = self._keyspace.stores
         is_suspended = self.changes.script_suspended()
-        if not is_suspended and any(store.dirty for store in stores.values()):
+        if not is_suspended and any(store.dirty for store in self._keyspace.stores.values()):
             # Another sink has let commands run. A unit reads the current records, so it must include their keys.
             self.changes.drain()
             self.changes.schedule_dispatch()
@@ -758,7 +759,7 @@ class RingReplicator(Sink):
                     feed.retry_now(now_ms)
                 if positions is None and not is_suspended:
                     positions = self.next_round()
-                if peer.send(stores, now_ms, self._positions_for(feed, positions)):
+                if self._send_to(peer, now_ms, positions):
                     self._poke_for(peer.node_id)
             elif feed.checks_keys and feed.is_in_sync:
                 feed.checks_keys = False

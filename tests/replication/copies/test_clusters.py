@@ -690,6 +690,19 @@ def test_that_backlog_also_covers_a_replica_that_had_yet_to_acknowledge_a_change
     assert torn.backlog.covers(other.position)
 
 
+def test_a_primary_that_cannot_send_to_a_torn_replica_does_not_keep_requesting_acks(monkeypatch):
+    bank = Bank("on")
+    replicator = bank.node(bank.first).sharding.replication.replicator
+    for each in (bank.second, bank.third):
+        monkeypatch.setattr(replicator.feeds[each].window, "max_bytes", 0)
+    bank.send(bank.first, "INCR", bank.accounts[0])
+    bank.run(0.003)
+    replicator.confirm_in_sync(bank.second)
+    position = replicator.position.last
+    bank.run(0.01)
+    assert replicator.feeds[bank.second].may_be_torn and replicator.position.last - position < 10
+
+
 @pytest.mark.parametrize("is_copying", [False, True])
 def test_copied_records_tear_a_copy_that_has_begun_to_follow_another_member(is_copying) -> None:
     cluster = SimulatedCluster(3)
