@@ -37,6 +37,18 @@ def test_timers_fire_in_time_order_and_ties_in_scheduling_order(clock: HeapClock
     assert happened == ["a", "b", "c"]
 
 
+def test_a_busy_loop_is_an_error_but_as_many_events_over_time_are_not() -> None:
+    clock = HeapClock()
+
+    def repeat() -> None:
+        clock.schedule(1e-6 if clock.seconds() < 1.1 else 0, repeat)
+
+    repeat()
+    clock.advance(1.05)
+    with pytest.raises(RuntimeError, match="a busy loop"):
+        clock.advance(1)
+
+
 def test_zero_delay_timer_fires_at_the_same_time(clock: HeapClock | NodeClock) -> None:
     happened: list[float] = []
     clock.callLater(1, lambda: clock.callLater(0, lambda: happened.append(clock.seconds())))

@@ -20,6 +20,7 @@ _CALLED: Final = 1
 _CANCELLED: Final = 2
 _SWEEP_COUNT: Final = 256
 _ROUNDING_SECONDS: Final = 1e-9
+_BUSY_LOOP_COUNT: Final = 500_000
 
 
 @implementer(IDelayedCall)
@@ -120,11 +121,17 @@ class HeapClock:
         return False
 
     def run_until(self, time: float) -> None:
-        """Run all events due up to ``time`` in order, and set the clock to it."""
+        """Run all events due up to ``time`` in order, and set the clock to it. Raises RuntimeError in a busy loop."""
         heap = self._heap
         run_next = self._run_next
+        count, checked = 0, self._now
         while heap and heap[0][0] <= time:
             run_next()
+            count += 1
+            if count == _BUSY_LOOP_COUNT:
+                if self._now == checked:
+                    raise RuntimeError(f"a busy loop: {count} events ran while no time passed")
+                count, checked = 0, self._now
         self._now = max(self._now, time)
 
     def advance(self, amount: float) -> None:
