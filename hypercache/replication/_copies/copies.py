@@ -371,7 +371,8 @@ class Copies:
         if self._files is not None and not self._has_run_without:
             saved = load_tables(self._files, state, committed.version)
             tables |= saved
-            if saved and own.synced_until and has_majority_side(state) and not _has_history(saved.values()):
+            if saved and own.synced_until and has_majority_side(state):
+                # The tables cover all data. Where they have no history, an earlier boot has written to an empty copy on its own.
                 self._unknown = {}
         self.stores = {name: StoreCopies(table, self._placement(name)) for name, table in tables.items()}
         self._add_entries()

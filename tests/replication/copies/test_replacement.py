@@ -411,8 +411,8 @@ def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_dis
 
 
 @with_histories
-@pytest.mark.parametrize("out_after", [600, 3])
-def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(feature_level, out_after):
+@pytest.mark.parametrize(("out_after", "is_recorded"), [(600, False), (3, False), (600, True)])
+def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(feature_level, out_after, is_recorded):
     cluster = sharded(f"raft.out_after={out_after}")
     for_each_key(cluster.client(1), "SET", 1000)
     cluster.run(0.1)
@@ -420,6 +420,14 @@ def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(fea
     restart(cluster, 3, durable=False)
     cluster.run(8.0)
     assert for_each_key(cluster.client(3), "INCR") == {1}
+    if is_recorded:
+        # It has a history for the slots of one primary, and none for the others.
+        copies = cluster.node(3).sharding.replication.copies
+        cluster.heal()
+        cluster.pause(2)
+        cluster.wait(lambda: copies.stores and copies.of("default").table.where(lambda copy: bool(copy.history)), step=0.0001)
+        assert copies.of("default").table.where(lambda copy: not copy.history)
+        cluster.resume(2)
     restart(cluster, 3, durable=True)
     settle(cluster)
     assert values(cluster) == {b"1000"}
