@@ -193,6 +193,8 @@ class CatchUp:
         if before is not None and inputs.is_as(before) and not (has_failed_again or (unmet or 0) & ~self._all_missing()):
             self._request_missing()
             return
+        for job in self._jobs.values():
+            job.retry_soon()
         length = view.table.length
         held, kept = view.has(length), {count: view.slots_of(count) for count in range(1, length + 1)}
         gained = view.slots_of(length) & ~held | view.slots_to_own(length)

@@ -171,6 +171,15 @@ class SyncJob:
         """Whether the member has refused or failed a part of the job."""
         return self._retries > 0
 
+    def retry_soon(self) -> None:
+        """Restart the back-off, because the cause of the member's refusals may have ended."""
+        if not self._retries:
+            return
+        self._retries = 1
+        timer, delay = self._timer, self._backoff.first
+        if timer is not None and timer.active() and timer.getTime() > self._anti_entropy.clock.seconds() + delay:
+            timer.reset(delay)
+
     # Internals
 
     def _begin(self) -> None:

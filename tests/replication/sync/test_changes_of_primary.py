@@ -10,6 +10,7 @@ import pytest
 from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWeight
 from hypercache.cluster_state.state import MemberState
+from hypercache.replication._copies.gate import CopyGate
 from hypercache.replication.sync.failover import Failover, Outcome
 from hypercache.slots import flags_of, slot_of
 from hypercache.testing.cluster._device import DiskFault
@@ -452,6 +453,20 @@ def test_a_node_that_a_plan_has_drained_gets_a_failover_if_it_dies_during_its_ha
     bank.kill(bank.first)
     bank.transfer(bank.successor(), 1, 2, 5)
     assert (bank.balances(bank.second), merged) == ([70, 125, 105], [])
+
+
+@both
+def test_a_node_that_was_refused_for_long_catches_up_soon_after_the_ring_changes(sharding):
+    bank = Bank(sharding, "replication.repair_interval=60")
+    lead_from(bank, bank.first)
+    with patch.object(CopyGate, "_is_early", return_value=True):
+        restart(bank, bank.third, durable=False)
+        bank.run(7.0)
+        bank.kill(bank.second)
+        bank.wait(lambda: not bank.state.members[bank.second].is_alive)
+        assert bank.balances(bank.third) == [0, 0, 0]
+    bank.run(0.5)
+    assert bank.balances(bank.third) == [100, 100, 100]
 
 
 @both
