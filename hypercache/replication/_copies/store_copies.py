@@ -66,6 +66,13 @@ class StoreCopies:
                     found |= slots
         return found
 
+    def expects_merge(self, theirs: SlotCopies) -> bool:
+        """Return True if the primary of a slot that this node follows would merge one of a member's copies."""
+        for own, slots in self.table.among(self.with_role(Role.FOLLOWER)):
+            if any(not own.history.includes(other.open.until(own.open.last)) for other, _ in theirs.among(slots)):
+                return True
+        return False
+
     def yielding_to(self, node_id: int, theirs: SlotCopies) -> int:
         """Return those of `own_branches` of which a member in sync with these copies has a better one."""
         found = 0

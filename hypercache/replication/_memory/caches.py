@@ -37,7 +37,9 @@ class FullCaches:
         self._full_until: dict[str, float] = {}  # by `MemoryReport.store`
         self._standing = _Standing.IN_SYNC
         self._merged_in: dict[str, int] = {}  # by store, the ring version of the last `_prepare_merge`
+        self._expected_in: dict[str, int] = {}  # the same for `_on_report`
         copies.changed.subscribe(self.update)
+        copies.reports.received.subscribe(self._on_report)
         self._ring.changed.subscribe(lambda old, new: self.update())
         copies.elected.subscribe(self._on_elected)
 
@@ -81,6 +83,17 @@ class FullCaches:
     def _on_elected(self, name: str, slots: int, empty: int) -> None:
         if name in self._keyspace.stores:
             self._prepare_merge(self._keyspace.stores[name])
+
+    def _on_report(self, node_id: int) -> None:
+        """Give tombstones to the recent removals before a primary merges a member's copy. It may have forgotten its own."""
+        report, version = self._copies.reports.by_node.get(node_id), self._ring.committed.version
+        if report is None or report.is_settled or not self._copies.stores:
+            return
+        for name, store in self._keyspace.stores.items():
+            is_due = store.latest_lost_tombstone and self._copies.is_one_way(store) and self._expected_in.get(name) != version
+            if is_due and self._copies.of(name).expects_merge(report.copies.of(name)):
+                self._expected_in[name] = version
+                store.keep_removals(0, bool)
 
     def _has_diverged(self, store: Store) -> bool:
         """Return whether a slot election has detached a copy that this node has as a replica in sync."""

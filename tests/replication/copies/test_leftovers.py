@@ -6,9 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
-from hypercache.replication._copies.rule import Copy
+from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.slots import slot_of
+from hypercache.slots import ALL_SLOTS, slot_of
 from tests.replication.copies.test_clusters import settle
 from tests.replication.copies.test_replacement import fail_over
 from tests.replication.test_full_memory import held, limited, store_at, write
@@ -107,6 +107,24 @@ def test_a_copy_that_is_merged_passes_on_a_recent_removal_that_the_primary_lacks
         cluster.resume(3)
         settle(cluster)
     assert not any(store_at(cluster, number).contains(keys[0]) for number in cluster.running())
+
+
+@pytest.mark.parametrize("is_merged", [True, False])
+def test_a_follower_keeps_its_recent_removals_as_tombstones_only_for_a_merge(is_merged):
+    cluster, keys = full_cache("replication.outbox=20", "replication.repair_interval=1")
+    owned = store_at(cluster, 1).owned
+    keys = sorted(key for key in held(cluster) if owned[slot_of(key)])[:60]
+    fail_over(cluster, 3)
+    delete(cluster, 1, keys)
+    store_at(cluster, 1).forget_removals(keys)
+    if is_merged:
+        cluster.node(3).sharding.replication.copies.update(
+            "default", ALL_SLOTS, lambda copy: copy.detached().written_in(UNKNOWN_EPOCH)
+        )
+    settle(cluster)
+    cluster.run(5.0)
+    assert held(cluster).isdisjoint(keys)
+    assert {key in store_at(cluster, 2).slot_keys(slot_of(key)) for key in keys} == {is_merged}
 
 
 def test_a_node_that_returns_brings_no_key_back():
