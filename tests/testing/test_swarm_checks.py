@@ -228,6 +228,15 @@ def test_a_successor_with_a_branch_stays_behind_during_another_outage_of_all_lin
     assert losses.may_elect(SHARDED, 17) is expected
 
 
+@pytest.mark.parametrize(("plan_ended_at", "expected"), [(9.9, True), (8.0, False)])
+def test_a_successor_steps_down_if_an_outage_of_all_links_interrupts_its_handover(plan_ended_at, expected):
+    timeline = Timeline()
+    timeline.plan_ended_at = plan_ended_at
+    for time, cut in ((10, ALL_LINKS), (14, CUT_OFF[3])):
+        timeline.record(time, Conditions(NODES, NODES, cut=frozenset(cut)))
+    assert Losses(SwarmScenario(), timeline).may_elect(StoreSpec("a", replicas=2), 15) is expected
+
+
 @pytest.mark.parametrize(("out_after", "paused_at", "expected"), [(3, 15, True), (3, 17, False), (inf, 15, False)])
 def test_a_node_that_was_out_recovers_only_once_the_next_failed_node_is_out(out_after, paused_at, expected):
     losses = losses_after((1, 9, "dead", {2}), CUT_OFF, (paused_at, 30, "paused", {3}), out_after=out_after)

@@ -73,6 +73,7 @@ class Outage:
     has_partition: bool = False  # a pause counts, because the node returns with its data
     lacks_majority: bool = False  # at some time
     # A partition without a majority, a failover and another failure came in a row. A node with a branch steps down in the failover.
+    # It does so too if that partition has interrupted the handovers at the end of a plan.
     may_lose_successor: bool = False
     behind_max: int = 0  # the most nodes that were behind at once
 
@@ -88,6 +89,7 @@ class Timeline:
         self.outages: list[Outage] = []
         self.full_until = -inf  # before this time, memory is full and nothing is evicted
         self._recovered_at: dict[int, float] = {}
+        self.plan_ended_at = -inf
         self._outage_ends_at = -inf
         self._branches_until = -inf  # the same as `_recovered_at`, for a partition without a majority
         self._with_majority: Moment | None = None  # the last moment with a majority before that time
@@ -146,6 +148,8 @@ class Timeline:
             outage.may_lose_successor |= bool(before.behind) and not moment.failed <= before.failed
         if has_majority:
             self._with_majority = moment
+        elif conditions.cut and moment.time < self.plan_ended_at + LAG_SECONDS:
+            outage.may_lose_successor = True
         removed = outage.moments[-1].behind - conditions.nodes if outage.moments else ()
         outage.moments.append(moment)
         outage.has_restart |= bool(conditions.dead or conditions.stopped or removed)
