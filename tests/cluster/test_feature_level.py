@@ -18,7 +18,16 @@ from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, Code, RaiseFeatureLevel
 from hypercache.cluster_state.feature_level import cluster_level, level_of_bits
-from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, decode_state, encode_state
+from hypercache.cluster_state.state import (
+    ControlState,
+    FailoverRecord,
+    Member,
+    MemberState,
+    NodeKind,
+    RingMember,
+    decode_state,
+    encode_state,
+)
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.identity import Identity, check_directory
@@ -292,6 +301,13 @@ def test_a_raise_is_refused_after_a_join_or_restart_and_never_lowers_the_level()
     # A join that another member proposed before it applied the raise.
     assert apply(state, AddMember(3, "", feature_level=4), 2, 0).outcome.code is Code.UNSUPPORTED
     assert apply(state, AddMember(3, "", feature_level=5), 2, 0).outcome.ok
+
+
+@pytest.mark.parametrize(("level", "code"), [(7, Code.STALE), (6, Code.OK)])
+def test_a_raise_past_level_6_is_refused_after_a_failure_but_the_entries_of_earlier_releases_apply_as_before(level, code):
+    members, ring = {1: Member(1, "", boot=1), 2: Member(2, "", boot=1)}, (RingMember(1, 1), RingMember(2, 1))
+    state = ControlState(members=members, ring=ring, feature_level=5, failovers={2: FailoverRecord(2, 1, 1, (1,))})
+    assert apply(state, RaiseFeatureLevel(level, ((1, 1, 0), (2, 1, 0))), 1, 0).outcome.code is code
 
 
 @pytest.mark.medium
