@@ -145,10 +145,11 @@ def schema(as_data: bool) -> None:
         return
     from rich.console import Console
     from rich.table import Table
+    from rich.text import Text
 
     from hypercache.wire.document import layout
 
     table = Table("type", "name", "payload, in order")
     for cls in known:
-        table.add_row(f"0x{cls.TYPE:02X}", cls.__name__, layout(cls) or "empty")
+        table.add_row(f"0x{cls.TYPE:02X}", cls.__name__, Text(layout(cls) or "empty"))
     Console().print(table)

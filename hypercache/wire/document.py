@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.wire import kinds
+from hypercache.wire._named_fields import named_fields, type_name
 from hypercache.wire.messages import SCHEMA
 
 if TYPE_CHECKING:
@@ -25,7 +26,10 @@ def message_table(schema: Schema = SCHEMA) -> str:
 
 def layout(cls: type[Message]) -> str:
     """Describe a message's layout."""
-    return ", ".join(_part(part) for part in cls.PARTS)
+    parts = [_part(part) for part in cls.PARTS]
+    if named := named_fields(cls):
+        parts.append("by name: " + ", ".join(f"{field.encode_name} {type_name(field.type)}" for field in named))
+    return ", ".join(parts)
 
 
 def _part(part: kinds.Part) -> str:

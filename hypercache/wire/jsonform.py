@@ -4,19 +4,32 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from hypercache.errors import MalformedMessageError
 from hypercache.wire import kinds
+from hypercache.wire._named_fields import named_fields, named_struct
 from hypercache.wire.compression import Codec
 from hypercache.wire.extension import Extension, More, Part, Trace
 from hypercache.wire.schema import Message
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """Return a message's fields as JSON data, with bytes in hex. A trailing flag is included only if set."""
-    fields = {name: _to_json(getattr(message, name)) for name in message.__struct_fields__}
+    """Return a message's fields as JSON data, with bytes in hex, or in Base64 in named fields. A false trailing flag is omitted."""
+    fields = {part.name: _to_json(getattr(message, part.name)) for part in message.PARTS if part.name}
     if message.PARTS and isinstance(message.PARTS[-1], kinds.TrailingFlag) and not fields[message.PARTS[-1].name]:
         del fields[message.PARTS[-1].name]
+    for field in named_fields(type(message)):
+        fields[field.encode_name] = _named_to_json(getattr(message, field.name))
     return fields
+
+
+def _named_to_json(value: object) -> Any:
+    try:
+        return msgspec.to_builtins(value, str_keys=True)
+    except TypeError:
+        # JSON has no form for it, as for a mapping with tuples as keys.
+        return repr(value)
 
 
 def _to_json(value: object) -> Any:
@@ -30,7 +43,8 @@ def _to_json(value: object) -> Any:
 def message_of(cls: type[Message], fields: dict[str, Any]) -> Message:
     """Return the message that JSON fields describe. Raises MalformedMessageError naming a missing, unknown or bad field."""
     parts = [part for part in cls.PARTS if part.name]
-    unknown = set(fields) - {part.name for part in parts}
+    named = {field.encode_name for field in named_fields(cls)}
+    unknown = set(fields) - {part.name for part in parts} - named
     if unknown:
         raise MalformedMessageError(f"{cls.__name__} has no field {min(unknown)!r}")
     values = []
@@ -40,7 +54,13 @@ def message_of(cls: type[Message], fields: dict[str, Any]) -> Message:
         if part.name not in fields:
             raise MalformedMessageError(f"{cls.__name__}: the field {part.name!r} is missing")
         values.append(_read(cls.__name__, part, fields[part.name]))
-    return cls(*values)
+    if not named:
+        return cls(*values)
+    try:
+        rest = msgspec.convert({name: fields[name] for name in named if name in fields}, named_struct(cls), str_keys=True)
+    except msgspec.ValidationError as error:
+        raise MalformedMessageError(f"{cls.__name__}: {error}") from None
+    return cls(*values, **msgspec.structs.asdict(rest))
 
 
 def _read(owner: str, part: kinds.Part, value: Any) -> Any:

@@ -12,7 +12,9 @@ import xxhash
 
 from hypercache.errors import SchemaError
 from hypercache.wire import kinds
+from hypercache.wire._named_fields import compile_named_codec, named_fields, type_name
 from hypercache.wire.codegen import compile_codec
+from hypercache.wire.header import CUSTOM_TYPES
 
 _KIND_NAMES: Final[dict[type[kinds.Part], str]] = {
     kinds.Number: "u",
@@ -38,7 +40,7 @@ class Message(msgspec.Struct, frozen=True):
 
     Attributes:
         TYPE: the type byte; -1 for an entry.
-        PARTS: the declaration, in wire order.
+        PARTS: the first fields, with fixed places on the wire. The other fields are sent by name, as their annotations say.
         ANSWER: the type byte of its response; -1 for none.
         IDEMPOTENT: whether it is safe to resend if no response arrives.
         ERRORS: the subclasses of `hypercache.errors.HandlerError` that the caller of this request can tell apart.
@@ -129,15 +131,17 @@ class Message(msgspec.Struct, frozen=True):
         return cls.read_entry(data, at)
 
 
-def _check(cls: type[Message]) -> None:
+def _check(cls: type[Message], *, is_entry: bool = False) -> None:
     """Check the fields of a class and of its list entries against their declarations.
 
     Raises SchemaError if they differ or a declaration is inconsistent.
     """
     parts = [part.name for part in cls.PARTS if part.name]
     fields = list(cls.__struct_fields__)
-    if parts != fields:
+    if parts != (fields if is_entry else fields[: len(parts)]):
         raise SchemaError(f"{cls.__name__}: the fields {fields} are not the declared {parts}, in that order")
+    if not isinstance(cls.ANSWER, int):
+        raise SchemaError(f"{cls.__name__}: ANSWER must be the TYPE of the response, not {cls.ANSWER!r}")
     announced = [part.of for part in cls.PARTS if isinstance(part, kinds.Length | kinds.Count)]
     needed = [part.name for part in cls.PARTS if isinstance(part, kinds.Blob | kinds.Text | kinds.Entries)]
     if sorted(announced) != sorted(needed):
@@ -146,11 +150,11 @@ def _check(cls: type[Message]) -> None:
     for index, part in enumerate(cls.PARTS):
         if seen_variable and isinstance(part, kinds.FIXED_KINDS):
             raise SchemaError(f"{cls.__name__}: parts of a fixed size must stand before all that have none")
-        if isinstance(part, kinds.Rest) and index + 1 < len(cls.PARTS):
+        if isinstance(part, kinds.Rest) and (index + 1 < len(cls.PARTS) or parts != fields):
             raise SchemaError(f"{cls.__name__}: nothing can follow {part.name!r}, which takes the rest")
         seen_variable = seen_variable or not isinstance(part, kinds.FIXED_KINDS)
         if isinstance(part, kinds.Entries):
-            _check(part.entry)
+            _check(part.entry, is_entry=True)
 
 
 def declare(cls: type[Message]) -> None:
@@ -161,20 +165,40 @@ def declare(cls: type[Message]) -> None:
     for part in cls.PARTS:
         if isinstance(part, kinds.Entries):
             declare(part.entry)
-    functions = compile_codec(cls.__name__, cls.TYPE, cls.PARTS, cls)
+    if named_fields(cls):
+        functions = compile_named_codec(cls, _only_parts(cls))
+    else:
+        functions = compile_codec(cls.__name__, cls.TYPE, cls.PARTS, cls)
+    if hasattr(cls, "__post_init__"):
+        # It may raise, which must fail one message and not a run of frames.
+        functions["LAYOUT"] = None
     for name in ("encode_payload", "encode_frame", "encode_body", "encode_pieces", "LAYOUT"):
         setattr(cls, name, functions[name])
     for name in ("decode_payload", "decode_body", "decode_pieces", "read_entry"):
         setattr(cls, name, staticmethod(functions[name]))
 
 
+def _only_parts(cls: type[Message]) -> type[Message] | None:
+    """Return a declared class with the parts of a message and without its named fields; None if it has no parts."""
+    if not cls.PARTS:
+        return None
+    fields: list[Any] = [(part.name, Any, False) for part in cls.PARTS if part.name]
+    parts: Any = msgspec.defstruct(cls.__name__, fields, bases=(Message,), namespace={"PARTS": cls.PARTS}, frozen=True)
+    declare(parts)
+    return parts  # type: ignore[no-any-return]
+
+
 class Schema:
     """The supported messages, by type byte and by name.
 
     Includes those of the schema that it ``extends``. Raises SchemaError for a bad declaration or a duplicate type or name.
+
+    Attributes:
+        owners: for each custom type, the name and version of the plug-in or program that has declared it: its ``owner``.
     """
 
-    def __init__(self, messages: Iterable[type[Message]], *, extends: Schema | None = None) -> None:
+    def __init__(self, messages: Iterable[type[Message]], *, extends: Schema | None = None, owner: str = "a program") -> None:
+        self.owners: dict[int, str] = dict(extends.owners) if extends else {}
         self._by_type: dict[int, type[Message]] = dict(extends._by_type) if extends else {}
         self._by_name: dict[str, type[Message]] = dict(extends._by_name) if extends else {}
         self._declared: dict[int, type[Message]] = {}
@@ -184,6 +208,10 @@ class Schema:
             if cls.TYPE in self._by_type or cls.__name__ in self._by_name:
                 raise SchemaError(f"{cls.__name__}: the type 0x{cls.TYPE:02x} or the name is taken")
             _check(cls)
+            if cls.TYPE in CUSTOM_TYPES:
+                # Now, so that a bad annotation fails the start, and a subclass does not send with the codec of its base.
+                declare(cls)
+                self.owners[cls.TYPE] = owner
             self._by_type[cls.TYPE] = cls
             self._by_name[cls.__name__] = cls
         # The types that are responses.
@@ -217,9 +245,9 @@ class Schema:
         """Return the whole schema as data for JSON, ordered by type."""
         return [{"type": cls.TYPE, "name": cls.__name__, "parts": parts_as_data(cls)} for cls in self]
 
-    def extended(self, messages: Iterable[type[Message]]) -> Schema:
+    def extended(self, messages: Iterable[type[Message]], owner: str = "a program") -> Schema:
         """Return a new schema with additional messages. Raises SchemaError for a bad or duplicate declaration."""
-        return Schema(messages, extends=self)
+        return Schema(messages, extends=self, owner=owner)
 
     def document(self) -> dict[str, Any]:
         """Return the schema document as JSON data: the hash and all messages."""
@@ -235,7 +263,7 @@ class Schema:
 
 
 def parts_as_data(cls: type[Message]) -> list[dict[str, Any]]:
-    """Return a declaration's parts as data for JSON."""
+    """Return a declaration's parts and named fields as data for JSON."""
     rows = []
     for part in cls.PARTS:
         row: dict[str, Any] = {"kind": _KIND_NAMES[type(part)]}
@@ -250,4 +278,6 @@ def parts_as_data(cls: type[Message]) -> list[dict[str, Any]]:
         elif isinstance(part, kinds.Entries):
             row["entry"] = {"name": part.entry.__name__, "parts": parts_as_data(part.entry)}
         rows.append(row)
+    named = named_fields(cls)
+    rows += ({"kind": "named", "name": each.encode_name, "type": type_name(each.type), "required": each.required} for each in named)
     return rows

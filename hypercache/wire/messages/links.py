@@ -25,6 +25,7 @@ _LARGE_UNITS_LEVEL: Final = 4
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _COPY_HISTORIES_LEVEL: Final = 6
 _MEMORY_REPORTS_LEVEL: Final = 7
+_DECLARATIONS_LEVEL: Final = 7
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -75,6 +76,11 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_memory_reports(self) -> bool:
         """Whether the node's release knows MemoryReport."""
         return self.clock >> 8 & 0xFF >= _MEMORY_REPORTS_LEVEL
+
+    @property
+    def has_declarations(self) -> bool:
+        """Whether the peer's release knows Declaration."""
+        return self.clock >> 8 & 0xFF >= _DECLARATIONS_LEVEL
 
     @property
     def accepts_custom_fragments(self) -> bool:
@@ -170,6 +176,16 @@ class Busy(Message, frozen=True, gc=False):
     """The sender is alive, but its responses are delayed by a slow command; never answered."""
 
     TYPE = 0x0B
+
+
+class Declaration(Message, frozen=True):
+    """How the sender has declared a custom message; never answered."""
+
+    TYPE = 0x0C
+    type: int
+    name: str
+    owner: str
+    places: dict[str, str]
 
 
 class GenericError(Message, frozen=True, gc=False):
