@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import random
 import secrets
+import sys
 import time
-from functools import partial
+from contextlib import suppress
+from functools import cache, partial
+from importlib import metadata
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -16,8 +19,10 @@ from hypercache.cluster.links.reconnecting_link import Connector, ReconnectingLi
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import format_address
+from hypercache.net.auth.providers import built_in_factories
 from hypercache.net.endpoints import make_endpoint
 from hypercache.net.reactor.interfaces import installed_reactor
+from hypercache.plugin_loader import load_plugins, log_plugins
 from hypercache.roles.link_context import LinkContext
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.wire import Message
@@ -26,6 +31,7 @@ from hypercache.wire.messages import SCHEMA
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from hypercache.config import Settings
     from hypercache.net.peers.context import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
@@ -78,8 +84,8 @@ def listen(
         address: a port, HOST:PORT or an endpoint string, as in ``cluster.listen``.
         messages: the request and response classes. Types 0x80 to 0xEF are available.
         handlers: a function per request class. It is called with the `hypercache.net.peers.context.PeerContext` and the
-            message, and returns the response, a Deferred or coroutine of the response, or None. A `hypercache.errors.HandlerError`
-            that it raises reaches the caller.
+            message, and returns the response, a Deferred or coroutine of the response, or None for a one-way message. A
+            `hypercache.errors.HandlerError` that it raises reaches the caller.
         settings: link settings by name: ``cluster.*``, ``cluster_tls.*``, ``security.*`` and ``compression.*``. A certificate
             that names a node also requires ``node.id``.
         reactor: the reactor to use; None for the installed one.
@@ -169,12 +175,33 @@ def _new_context(
     reading = given_settings(settings)
     if reading.faults:
         raise ConfigurationError("\n".join(reading.faults))
+    messages = list(messages)
     return LinkContext(
         reading.settings,
-        SCHEMA.extended(messages),
+        SCHEMA.extended(messages, _owner(messages[0].__module__) if messages else ""),
         handlers,
         reactor=installed_reactor() if reactor is None else reactor,
         rng=random.Random(secrets.randbits(128)),
         wall=time.time,
         node_id=reading.settings.node.id or secrets.randbits(63) + 1,
+        auth_providers=_installed_providers(reading.settings),
     )
+
+
+@cache
+def _owner(module: str) -> str:
+    """Return the name and version of a module's top-level package, for errors about its messages."""
+    package = module.partition(".")[0]
+    version = getattr(sys.modules.get(package), "__version__", "(no version)")
+    with suppress(metadata.PackageNotFoundError):
+        version = metadata.version(package)
+    return f"{package} {version}"
+
+
+def _installed_providers(settings: Settings) -> list[Any]:
+    """Return the auth provider factories of plug-ins. They are loaded only if the settings name no built-in provider."""
+    if any(settings.security.auth.strip().casefold() == factory.name for factory in built_in_factories()):
+        return []
+    plugins = load_plugins(settings.plugins)
+    log_plugins(plugins)
+    return list(plugins.auth_providers.values())

@@ -24,7 +24,7 @@ from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import NONCE_BYTES, Heartbeat, HeartbeatResponse, Hello, HelloReply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.config import Settings
     from hypercache.net.peers.context import PeerContext
@@ -40,8 +40,8 @@ _CAPABILITIES: Final = Capability.MULTIPLEXING | Capability.TRACING | Capability
 class LinkContext:
     """State shared by the links of one port, or of one outgoing link. Any peer with the keys may connect.
 
-    ``settings`` are read like those of the cluster port, and errors name ``cluster_tls`` as ``tls_section``. Raises
-    ConfigurationError for bad keys or certificates.
+    ``settings`` are read like those of the cluster port, and errors name ``cluster_tls`` as ``tls_section``. ``auth_providers`` are
+    the factories of plug-ins. Raises ConfigurationError for bad keys or certificates.
     """
 
     def __init__(
@@ -55,6 +55,7 @@ class LinkContext:
         wall: Callable[[], float],
         node_id: int,
         tls_section: str = "cluster_tls",
+        auth_providers: Iterable[Any] = (),
     ) -> None:
         self.reactor = reactor
         self.settings = settings
@@ -63,7 +64,7 @@ class LinkContext:
         self.failure_delay = settings.security.failure_delay
         self._node_id = node_id
         self._schema = schema
-        self.provider: Any = provider_named(settings, node_id, wall, ())
+        self.provider: Any = provider_named(settings, node_id, wall, auth_providers)
         self.tls = port_tls(settings.cluster_tls, tls_section, clock=reactor, dials=True)
         handlers = {Heartbeat: lambda _, heartbeat: HeartbeatResponse(heartbeat.timestamp, Status.SUCCESS), **handlers}
         router = Router(self._schema, [FunctionHandler(cls.TYPE, handle) for cls, handle in handlers.items()])

@@ -11,9 +11,9 @@ import pytest_twisted
 from twisted.logger import ILogObserver, globalLogPublisher
 from zope.interface import implementer
 
-from hypercache import Node, connect
+from hypercache import Node, connect, listen
 from hypercache.config import PluginSettings, Settings
-from hypercache.errors import HandlerError, InternalError, PluginError
+from hypercache.errors import AuthenticationError, HandlerError, InternalError, PluginError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.schema_handler import SchemaHandler
@@ -150,6 +150,22 @@ def test_answer_types_include_plugin_messages() -> None:
     assert 0x91 in SCHEMA.extended((Ping, Pong)).answer_types
     assert 0x91 not in SCHEMA.answer_types
     assert 0x33 in SCHEMA.answer_types
+
+
+@pytest_twisted.ensureDeferred
+async def test_listen_and_connect_use_an_installed_auth_provider(example, tmp_path) -> None:
+    settings = {}
+    for name in ("right", "wrong"):
+        (tmp_path / name).write_text(f"a passphrase that is {name}")
+        settings[name] = {"security.auth": "passphrase", "security.key_file": tmp_path / name, "security.failure_delay": 0.01}
+    port = await listen("127.0.0.1:0", [Ping, Pong], {Ping: lambda _, ping: Pong(ping.x)}, settings["right"])
+    try:
+        link = await connect(port.address, [Ping, Pong], settings=settings["right"], reconnect=False)
+        assert await link.request(Ping(1)) == Pong(1)
+        with pytest.raises(AuthenticationError):
+            await connect(port.address, [Ping, Pong], settings=settings["wrong"])
+    finally:
+        await port.stop()
 
 
 @pytest_twisted.ensureDeferred
