@@ -19,8 +19,8 @@ class IMessageHandler(Interface):
             message: the decoded message.
 
         Returns:
-            The response, a Deferred that fires with it, or None for no response. The method may also be ``async``. An exception is
-            sent to the peer as error 0x0007, without its cause.
+            The response, a Deferred that fires with it, or None for a one-way message. The method may also be ``async``. An
+            exception is sent to the peer as error 0x0007, without its cause.
         """
 
 

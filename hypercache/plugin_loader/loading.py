@@ -197,7 +197,7 @@ class _Findings:
         else:
             for interface in interfaces:
                 try:
-                    self.admission.admit(interface, candidate, module.name)
+                    self.admission.admit(interface, candidate, module.name, module.version)
                 except PluginError as error:
                     self.failed.append(_described(module, name, interface, str(error)))
                 else:

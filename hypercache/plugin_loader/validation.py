@@ -105,9 +105,14 @@ class Admission:
         self.taken: dict[Any, dict[str, Any]] = {interface: {} for interface in INTERFACES}
         self._modules: dict[tuple[Any, str], str] = {}
         self._capabilities: dict[int, str] = {}
+        self._version = ""  # of the plug-in that is being admitted
 
-    def admit(self, interface: Any, plugin: Any, module: str) -> None:
-        """Accept a plug-in for one of `INTERFACES`. Raises PluginError, with the reason, if it is invalid."""
+    def admit(self, interface: Any, plugin: Any, module: str, version: str = "") -> None:
+        """Accept a plug-in for one of `INTERFACES`. Raises PluginError, with the reason, if it is invalid.
+
+        ``version`` is that of its distribution, if any.
+        """
+        self._version = version
         try:
             verifyObject(interface, plugin)
             name = self._free_name(interface, plugin.name)
@@ -140,7 +145,8 @@ class Admission:
                 cls.TYPE in PLUGIN_TYPES,
                 f"{cls.__name__}: the type {cls.TYPE:#04x} is outside of {PLUGIN_TYPES[0]:#04x} to {PLUGIN_TYPES[-1]:#04x}",
             )
-        schema = self.schema.extended(messages)
+        version = getattr(factory, "version", "") or self._version or "(no version)"
+        schema = self.schema.extended(messages, f"{factory.name} {version}")
         for cls in messages:
             unknown = cls.ANSWER >= 0 and schema.by_type(cls.ANSWER) is None
             _require(not unknown, f"{cls.__name__}: no message has the type {cls.ANSWER:#04x} of its answer")

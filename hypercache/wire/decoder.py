@@ -20,14 +20,17 @@ from hypercache.wire.events import (
     Malformed,
     PartArrived,
     TooLarge,
+    Undecodable,
     UnknownType,
 )
 from hypercache.wire.extension import Extension, TraceLoopError, decode_extended
-from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, HEADER, MAGIC, MAGIC_NUMBER, length_limits
+from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION, HEADER, MAGIC, MAGIC_NUMBER, length_limits
 from hypercache.wire.messages import SCHEMA
 
 if TYPE_CHECKING:
-    from hypercache.wire.schema import Schema
+    from collections.abc import Callable
+
+    from hypercache.wire.schema import Message, Schema
 
 _NONE: Final = -1
 _HANDSHAKE: Final = range(0x01, 0x05)
@@ -204,7 +207,7 @@ class Decoder:
                     events.append(UnknownType(message_type, payload, version))
                 else:
                     try:
-                        events.append(cls.decode_payload(payload))
+                        events.append(decoded(cls.decode_payload, payload, message_type))
                     except MalformedMessageError as error:
                         self._malformed(message_type, error, events)
                         break
@@ -282,13 +285,16 @@ class Decoder:
         try:
             if version == EXTENDED_VERSION:
                 extension, payload = decode_extended(payload, self._limits[message_type], bare=self.bare)
-            if cls is None:
+            if cls is None and message_type in CUSTOM_TYPES and extension is not None and extension.reply:
+                reason = f"the response has the type 0x{message_type:02x}, which is not among the caller's messages"
+                events.append(Undecodable(message_type, reason, extension, size))
+            elif cls is None:
                 events.append(UnknownType(message_type, payload, version, extension, size))
             elif extension is not None and extension.more is not None and extension.more.part is not None:
                 events.append(PartArrived(message_type, extension, payload, size))
             else:
-                message = cls.decode_payload(payload) if extension is None else cls.decode_body(payload)
-                events.append(message if extension is None else Extended(message, extension, size))
+                decode = cls.decode_payload if extension is None else cls.decode_body
+                events.append(decoded(decode, payload, message_type, extension, size))
         except TraceLoopError as error:
             exchange, stream = error.exchange, error.stream
             events.append(Malformed(message_type, str(error), closes=False, exchange=exchange, stream=stream, size=size))
@@ -340,6 +346,20 @@ class Decoder:
     def _break(self, reason: str, events: list[Event]) -> None:
         self.broken = True
         events.append(Broken(reason))
+
+
+def decoded(
+    decode: Callable[[Any], Message], body: Any, message_type: int, extension: Extension | None = None, size: int = 0
+) -> Message | Extended | Undecodable:
+    """Return the event for a message's body. Raises MalformedMessageError only for a built-in type."""
+    try:
+        message = decode(body)
+    except Exception as error:
+        if message_type not in CUSTOM_TYPES:
+            raise
+        # The class may check its values in `__post_init__`.
+        return Undecodable(message_type, str(error) or type(error).__name__, extension, size)
+    return message if extension is None else Extended(message, extension, size)
 
 
 def _partial_magic(data: bytes, pos: int) -> int:

@@ -49,6 +49,15 @@ class Malformed(msgspec.Struct, frozen=True):
     size: int = 0  # payload size in bytes
 
 
+class Undecodable(msgspec.Struct, frozen=True):
+    """A valid frame of a custom type that this side cannot use. It fails its request, and the link stays open."""
+
+    type: int
+    reason: str
+    extension: Extension | None = None  # None in version 0x01
+    size: int = 0  # payload size in bytes
+
+
 class BadVersion(msgspec.Struct, frozen=True):
     """A frame with a valid checksum but an unsupported version."""
 
@@ -86,4 +95,5 @@ class Broken(msgspec.Struct, frozen=True):
 Frame = tuple[int, bytes]
 """Type and payload of a valid frame that must pass through the layers before it is decoded."""
 
-Event = Frame | Message | Extended | PartArrived | UnknownType | Malformed | BadVersion | BadChecksum | TooLarge | Garbage | Broken
+_Fault = UnknownType | Malformed | Undecodable | BadVersion | BadChecksum | TooLarge | Garbage | Broken
+Event = Frame | Message | Extended | PartArrived | _Fault

@@ -14,9 +14,13 @@ from typing import Final
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.wire.extension import Extension, More, Part, encode_extension, read_extension
+from hypercache.wire.header import CUSTOM_TYPES
 
 PART_HEAD_MAX_BYTES: Final = 512
 """Space reserved for the first fragment's extension. Only a version vector of very many nodes exceeds it."""
+
+STREAM_ITEM: Final = 0
+"""The transfer number of a message that belongs to the stream on which its fragments are sent."""
 
 
 class Pieces:
@@ -75,6 +79,30 @@ def cut(payload: Pieces, transfer: int, stream: int, part_bytes: int) -> Iterato
         offset += sum(map(len, slices))
 
 
+class CutItem:
+    """A large message of a stream, which is split as it is sent.
+
+    Attributes:
+        next: the payload of the next fragment; None after the last.
+    """
+
+    __slots__ = ("_fragments", "_size", "next")
+
+    def __init__(self, payload: Payload, stream: int, part_bytes: int) -> None:
+        self._size = len(payload)
+        self._fragments = cut(payload if isinstance(payload, Pieces) else Pieces(payload), STREAM_ITEM, stream, part_bytes)
+        self.next = next(self._fragments, None)
+
+    def __len__(self) -> int:
+        return self._size
+
+    def pop(self) -> bytes:
+        """Return the next fragment, and advance."""
+        fragment, self.next = self.next, next(self._fragments, None)
+        assert fragment is not None
+        return fragment
+
+
 def _slices(pieces: Iterable[bytes | memoryview], size: int) -> Iterator[list[bytes | memoryview]]:
     """Regroup buffers into lists of slices of ``size`` bytes in total. The last list may be shorter."""
     found: list[bytes | memoryview] = []
@@ -92,10 +120,16 @@ def _slices(pieces: Iterable[bytes | memoryview], size: int) -> Iterator[list[by
         yield found
 
 
+def is_stream_item(message_type: int, extension: Extension) -> bool:
+    """Return whether a fragment belongs to a message of the stream on which it has arrived."""
+    part = extension.more.part if extension.more is not None else None
+    return message_type in CUSTOM_TYPES and part is not None and part.transfer == STREAM_ITEM and bool(extension.stream)
+
+
 class Assembly:
     """Reassembles one message. Raises MalformedMessageError if the first fragment is not at offset 0 or the total is too large."""
 
-    __slots__ = ("_first", "_received", "_rest", "extension", "message_type", "total", "transfer", "wanted")
+    __slots__ = ("_first", "_received", "_rest", "extension", "is_item", "message_type", "total", "transfer", "wanted")
 
     def __init__(self, message_type: int, first: Extension) -> None:
         more = first.more
@@ -105,9 +139,11 @@ class Assembly:
             raise MalformedMessageError(f"a transfer of {more.part.total} bytes that begins at {more.part.offset}")
         rest = More(more.version_vector, more.retry_after, more.view, more.follows)
         self.message_type = message_type
-        # The message's own extension, without the fragment tag and without the stream, whose credit the fragments used.
+        self.is_item = is_stream_item(message_type, first)
+        # The message's own extension, without the fragment tag, and without a stream that only carries the fragments.
+        stream = first.stream if self.is_item else 0
         self.extension = Extension(
-            first.exchange, first.reply, 0, first.stamp, first.trace, None, False, None if rest == More() else rest
+            first.exchange, first.reply, stream, first.stamp, first.trace, None, False, None if rest == More() else rest
         )
         self.transfer = more.part.transfer
         self.total = more.part.total  # body size in bytes

@@ -181,7 +181,7 @@ async def test_graceful_close_delivers_a_large_message_first(pair, side):
 @pytest.mark.medium
 @pytest_twisted.ensureDeferred
 async def test_queue_of_large_messages_is_limited(pair, monkeypatch):
-    monkeypatch.setattr("hypercache.net.streams.fragments.CUSTOM_TRANSFERS_QUEUED_MAX_BYTES", LARGE)
+    monkeypatch.setattr("hypercache.net.peers._lanes.LANE_LARGE_MAX_BYTES", LARGE)
     await pair.open()
     pair.link.send(Note(data(LARGE)))
     with pytest.raises(BusyError, match="large messages"):

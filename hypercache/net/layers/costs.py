@@ -13,6 +13,7 @@ from hypercache.wire.messages import (
     AppendEntries,
     AuthProof,
     AuthResult,
+    Declaration,
     GenericError,
     Goodbye,
     Heartbeat,
@@ -44,7 +45,9 @@ _BUILT_IN_COSTS: Final = {
 }
 
 _RAFT: Final = range(0x10, 0x1D)
-_FREE_IN_ORDER: Final = frozenset(each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, Goodbye, StreamReset))
+_FREE_IN_ORDER: Final = frozenset(
+    each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, Declaration, Goodbye, StreamReset)
+)
 _FREE_OVERTAKING: Final = frozenset(each.TYPE for each in (KeepAlive, WindowUpdate, GenericError))
 _ENTRY: Final = re.compile(r"(0[xX][0-9a-fA-F]{1,2}|[A-Za-z]\w*)=([0-9]{1,9})")
 

@@ -15,6 +15,10 @@ HANDLER_ERROR_MAX_BYTES: Final = 900
 
 LINK_LINGER_SECONDS: Final = 5.0
 PEER_OUTPUT_MAX_BYTES: Final = 256 * MIB
+# Per plug-in and link: unsent frames, unsent fragmented messages, and received messages whose handlers have not finished.
+LANE_FRAMES_MAX_BYTES: Final = 256 * MIB
+LANE_LARGE_MAX_BYTES: Final = 1024 * MIB
+LANE_RUNNING_MAX_BYTES: Final = 1024 * MIB
 # How long the primary may refer to a value that a replica has forwarded and kept, and how much a replica keeps per link.
 KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB

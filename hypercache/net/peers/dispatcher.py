@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from hypercache.errors import (
     BusyError,
     DeadlineError,
+    InternalError,
     LinkLostError,
     MalformedMessageError,
     MessageTooLargeError,
@@ -25,16 +26,17 @@ from hypercache.net.peers.responder import Responder
 from hypercache.net.streams._preparation import PreparedMessages
 from hypercache.wire import ErrorCode, events
 from hypercache.wire.extension import TraceLoopError
-from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION
-from hypercache.wire.messages import GenericError, Goodbye, HashRingUpdate, Hello, KeepAlive, StreamReset, WindowUpdate
+from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION
+from hypercache.wire.messages import Declaration, GenericError, Goodbye, HashRingUpdate, Hello, KeepAlive, StreamReset, WindowUpdate
+from hypercache.wire.parts import is_stream_item
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.streams.multiplexer import Stream
     from hypercache.wire import Extension, Message
 
-_CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE))
-"""Flow control and shutdown messages, which the link handles itself."""
+_CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE, Declaration.TYPE))
+"""Flow control, shutdown and declaration messages, which the link handles itself."""
 
 _LINK_TYPES: Final = _CONTROL | HANDSHAKE_TYPES | {KeepAlive.TYPE}
 _RAFT: Final = range(0x10, 0x1D)
@@ -82,6 +84,8 @@ class Dispatcher:
                 self.responder.refuse(frame_error, event.extension if kind is events.UnknownType else None)
                 if frame_error.stream:
                     link.streams.skipped(frame_error.stream, frame_error.size, is_reported=frame_error.exchange is not None)
+            elif kind is events.Undecodable:
+                self._refuse_undecodable(event)
             elif kind is events.Garbage:
                 self._factory.metrics.garbage_bytes += event.count
                 self._factory.reports.warn(
@@ -99,6 +103,23 @@ class Dispatcher:
                 index = self._run(received, index)
                 continue
             index += 1
+
+    def _refuse_undecodable(self, event: events.Undecodable) -> None:
+        """Fail the request of a custom message that cannot be used, on whichever side that request began."""
+        link, extension = self._link, event.extension
+        text = link.declarations.explain(event.type, event.reason)
+        self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
+        error = FrameError(event.type, ErrorCode.MALFORMED_MESSAGE, text)
+        if extension is None and (event.type in self._factory.router.answers or link.exchanges.awaits(event.type)):
+            link.exchanges.deliver_in_order(error.error(extended=True), event.type)
+            return
+        self.responder.refuse(error, extension)
+        if extension is None:
+            return
+        if extension.reply and extension.exchange is not None:
+            link.exchanges.refuse(extension.exchange, RefusedError(error.code, text))
+        elif extension.stream:
+            link.streams.skipped(extension.stream, event.size, is_reported=extension.exchange is not None)
 
     # Frame layers
 
@@ -302,12 +323,16 @@ class Dispatcher:
         handler: Any = None
         started = time.perf_counter()
         deferred = 0
+        conflicts = link.declarations.conflicts
         while index < len(received) and not link.ended:
             event = received[index]
             if event.__class__ is not events.Extended or event.message.__class__ is not cls:
                 break
             index += 1
             extension = event.extension
+            if conflicts and (refusal := link.declarations.refusal(event.message, extension)):
+                self._refuse_undecodable(events.Undecodable(cls.TYPE, refusal, extension, event.size))
+                continue
             if extension.reply:
                 self._deliver_numbered(event.message, extension)
                 continue
@@ -332,14 +357,27 @@ class Dispatcher:
     def _deliver_numbered(self, response: Message, extension: Extension) -> None:
         """Deliver a response to the request whose number it has."""
         retry_after = extension.more.retry_after if extension.more is not None else None
-        if extension.exchange is None or not self._link.exchanges.answer(extension.exchange, response, retry_after):
-            self._factory.metrics.unexpected_answers += 1
+        number, exchanges = extension.exchange, self._link.exchanges
+        if number is not None and exchanges.answer(number, response, retry_after):
+            return
+        self._factory.metrics.unexpected_answers += 1
+        batch = None if number is None else exchanges.numbered.get(number)
+        if number is not None and batch is not None and batch.answer_type in CUSTOM_TYPES:
+            found = f"{type(response).__name__} (0x{response.TYPE:02x})"
+            text = f"the handler responded with {found}, but the request's ANSWER is 0x{batch.answer_type:02x}"
+            exchanges.refuse(number, InternalError(ErrorCode.INTERNAL_ERROR, text))
 
     def _serve(self, handler: Any, event: events.Extended, stream: Stream | None) -> bool:
         """Pass a request to its handler and respond. Return True if the response is deferred; it releases the stream credit."""
         message, extension, responder, tracer = event.message, event.extension, self.responder, self._factory.tracer
+        link = self._link
+        if link.lanes.running_count and stream is None and self._is_overloaded(message.TYPE):
+            text = f"too many {type(message).__name__} and other messages of its plug-in wait in their handlers"
+            self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
+            responder.refuse(FrameError(message.TYPE, ErrorCode.RATE_LIMITED, text), extension)
+            return False
         try:
-            context = self._context(self._link, self._now_ms, extension, stream)
+            context = self._context(link, self._now_ms, extension, stream)
             if extension.trace is None or tracer is None:
                 response = handler.handle(context, message)
             else:
@@ -351,29 +389,49 @@ class Dispatcher:
         except (Exception, SystemExit):  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
             response = responder.internal_error(message.TYPE, extension=extension)
         if response.__class__ is Deferred:
-            responder.reply_later(
-                response, message.TYPE, extension, None if stream is None else partial(stream.consumed, event.size)
-            )
+            done = None if stream is None else partial(stream.consumed, event.size)
+            responder.reply_later(response, message.TYPE, extension, done, event.size)
             return True
         if response is responder.last_payload_of:
             responder.repeat(extension.exchange)
-        elif response is not None:
+        else:
             responder.reply(response, message.TYPE, extension)
         return False
+
+    def _is_overloaded(self, message_type: int) -> bool:
+        return message_type in CUSTOM_TYPES and not self._link.lanes.of(message_type).can_run
 
     def _fragment_received(self, event: events.PartArrived) -> None:
         """Buffer a fragment, and dispatch the message when its last fragment arrives."""
         link, extension = self._link, event.extension
         if link.state is not LinkState.CONNECTED and not (link.state is LinkState.CLOSING and link.shutdown.begun):
             return
-        if extension.stream:
+        assert extension.more is not None
+        assert extension.more.part is not None
+        part, is_item = extension.more.part, is_stream_item(event.type, extension)
+        # The stream counts the last fragment of its own message when that message is dispatched.
+        if extension.stream and not (is_item and part.offset + len(event.body) >= part.total):
             stream = link.streams.arrived(extension.stream, event.size)
             if stream is None:
                 return
             # From here on the fragment counts against the reassembly budget that all links share.
             stream.consumed(event.size)
+        complete = self._reassemble(event)
+        if complete is None:
+            if is_item and not link.reassembler.is_receiving(extension.stream):
+                link.streams.skipped(extension.stream, 0, is_reported=False)
+        elif isinstance(complete, events.Undecodable):
+            self._refuse_undecodable(complete)
+        elif event.type in CUSTOM_TYPES or not self._prepared.delays(complete):
+            if is_item:
+                link.streams.withhold_credit(extension.stream)
+            self._dispatch_extended([complete], 0)
+
+    def _reassemble(self, event: events.PartArrived) -> events.Extended | events.Undecodable | None:
+        """Return the message that a fragment completes; None if it is incomplete or has been refused."""
+        link, extension = self._link, event.extension
         try:
-            complete = link.reassembler.take(event)
+            return link.reassembler.take(event)
         except BusyError as error:
             if extension.reply and extension.exchange is not None:
                 # The request may have been executed; only its response does not fit.
@@ -391,9 +449,7 @@ class Dispatcher:
             self._factory.metrics.links_broken += 1
             self.responder.refuse(FrameError(event.type, error.code, f"malformed message: {error}"), extension)
             link.close_after_pending(str(error))
-        else:
-            if complete is not None and not self._prepared.delays(complete):
-                self._dispatch_extended([complete], 0)
+        return None
 
     def _receive_on_stream(self, event: events.Extended) -> Stream | None:
         """Return the message's stream if the type's handler should get it; None if it was dropped or the stream took it."""
@@ -424,5 +480,7 @@ class Dispatcher:
             self._link.streams.credited(message)
         elif isinstance(message, StreamReset):
             self._link.streams.reset_received(message)
+        elif isinstance(message, Declaration):
+            self._link.declarations.received(message)
         elif isinstance(message, Goodbye):
             self._link.shutdown.on_goodbye(message)

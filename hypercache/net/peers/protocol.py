@@ -21,6 +21,7 @@ from hypercache.limits import BUSY_RECENT_SECONDS, PENDING_ANSWERS_MAX_COUNT, RE
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import RelayedAddress
 from hypercache.net.layers.pipeline import LayerPipeline
+from hypercache.net.peers._declarations import PeerDeclarations
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES
 from hypercache.net.peers.dispatcher import Dispatcher
 from hypercache.net.peers.fast_path import FastPath, fast_path_for
@@ -75,7 +76,6 @@ class PeerLink(SendingLink):
         secure: the link uses TLS.
         secured: the TLS handshake is complete.
         expected_peer: the peer that was dialled; None for an incoming link.
-        member: the peer is a member of the cluster.
         relay: the id of the node that relays the link; 0 for a direct link.
         node_id, boot: the peer's node id and boot number; 0 while unknown.
         greeting: the peer's Hello or HelloReply; None for a base peer.
@@ -91,6 +91,7 @@ class PeerLink(SendingLink):
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
         reassembler: reassembles fragmented messages.
+        declarations: the peer's versions of the custom messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
         held_count: the pending requests that are throttled. They do not pause reading, which would hold up Raft and replication.
         reading: the socket is being read. False while back pressure pauses reading.
@@ -105,7 +106,6 @@ class PeerLink(SendingLink):
         self.machine = life_cycle(self)
         self.secure = self.secured = False
         self.expected_peer: ExpectedPeer | None = None
-        self.member = False
         self.node_id = self.boot = self.relay = 0
         self.greeting: Hello | HelloReply | None = None
         self.own_greeting: Hello | HelloReply | None = None
@@ -135,6 +135,7 @@ class PeerLink(SendingLink):
         self._lost_waiters: list[Deferred[None]] = []
         self._tls_waiters: list[Deferred[None]] = []
         self.reassembler = Reassembler(self)
+        self.declarations = PeerDeclarations(self)
         self._dispatcher = Dispatcher(self)
         # The compiled receive path, which sees frames first; None without the compiled core.
         self._fast_path: FastPath | None = None
@@ -240,7 +241,7 @@ class PeerLink(SendingLink):
             # Larger messages are fragmented to avoid head-of-line blocking.
             max_payload = min(max_payload, TRANSFER_MIN_BYTES)
         self.longest = length_limits(max_payload)
-        self.outgoing.streams = self.streams
+        self.outgoing.lanes, self.outgoing.streams = self.lanes, self.streams
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
         if keys is not None and capabilities & Capability.SEALS:
@@ -249,6 +250,8 @@ class PeerLink(SendingLink):
             own, other = self.own_greeting.nonce, self.greeting.nonce
             self.sealer, self.unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
             self.outgoing.seal_by(self.sealer.seal)
+        if self.greeting is not None and self.greeting.has_declarations:
+            self.declarations.announce()
         self._enable_fast_path()
         self.machine.trust()
 
@@ -485,7 +488,7 @@ class PeerLink(SendingLink):
     @property
     def responses_pending(self) -> int:
         """The number of the peer's requests that still await a response."""
-        return self._dispatcher.pending
+        return self._dispatcher.pending + self.lanes.running_count
 
     def pause_reading(self) -> None:
         """Pause reading. Calls nest: each needs a matching `resume_reading`."""

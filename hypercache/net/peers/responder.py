@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import secrets
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.errors import MessageTooLargeError, RequestError
+from hypercache.errors import BusyError, MessageTooLargeError, RequestError
 from hypercache.net.peers.response_order import ResponseOrder, ResponseSlot
-from hypercache.wire import ErrorCode, Extension, More
+from hypercache.wire import ErrorCode, Extension, Message, More
 from hypercache.wire.extension import PLAIN_HEAD, REPLY_HEAD_BYTES, encode_extension, reply_head
 from hypercache.wire.header import CUSTOM_TYPES
 from hypercache.wire.messages import GenericError, KeepAlive
@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.peers.protocol_errors import FrameError
-    from hypercache.wire import Message
+
+_NO_ROOM: Final = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much data is in flight to send such a large response")
 
 _log = Logger()
 
@@ -38,8 +39,8 @@ class Responder:
 
     Attributes:
         turns: responses to a base peer that are queued after one that is not ready.
-        later: the number of deferred responses to an extended peer.
-        last_payload_of, last_payload: the response most recently encoded for an extended peer, and its payload.
+        later: the number of deferred responses to an extended peer, without those that a lane counts.
+        last_payload_of, last_payload: the built-in response most recently encoded for an extended peer, and its payload.
     """
 
     __slots__ = ("_factory", "_link", "last_payload", "last_payload_of", "later", "turns")
@@ -80,11 +81,11 @@ class Responder:
         if response is None:
             return b""
         factory = self._factory
-        if response is not factory.last_response:
-            factory.last_frame = response.encode_frame()
-            factory.last_response = response
+        frame = factory.last_frame if response is factory.last_response else response.encode_frame()
+        if response.TYPE not in CUSTOM_TYPES:
+            # A custom response may have a mutable field.
+            factory.last_response, factory.last_frame = response, frame
         self._link.meters.meter(response.TYPE).sent += 1
-        frame: bytes = factory.last_frame
         return frame
 
     def _failed(self, failure: Failure, message_type: int) -> bytes:
@@ -97,11 +98,16 @@ class Responder:
 
     # Extended peers
 
-    def reply(self, answer: Message, message_type: int, extension: Extension) -> None:
-        """Send a response to an extended peer. Send an error instead if it cannot be encoded or is too large."""
+    def reply(self, answer: Any, message_type: int, extension: Extension) -> None:
+        """Send a handler's result to an extended peer, or an error if it is no response, cannot be encoded or is too large."""
         link, exchange = self._link, extension.exchange
+        is_custom = message_type in CUSTOM_TYPES
+        if answer is None and (exchange is None or not is_custom):
+            return
+        if is_custom and not (isinstance(answer, Message) and 0 <= answer.TYPE <= 0xFF):
+            answer = self._no_response(answer, message_type)
         try:
-            payload = answer.encode_payload()
+            payload = answer.encode_body()
         except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
             answer = self.internal_error(message_type, extension=extension)
             payload = answer.encode_payload()
@@ -117,14 +123,35 @@ class Responder:
                     self._factory.reports.warn("cannot respond to {address}: {reason}", address=link.address, reason=text)
                 answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, limit, text)
             except RequestError:
-                answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much data is in flight to send such a large response")
+                answer = _NO_ROOM
             else:
                 self._link.meters.meter(answer.TYPE).sent += 1
                 return
             payload = answer.encode_payload()
-        self.last_payload_of, self.last_payload = answer, payload
-        self._link.meters.meter(answer.TYPE).sent += 1
-        link.put_frame(answer.TYPE, head + payload)
+        if not is_custom:
+            self.last_payload_of, self.last_payload = answer, payload
+            link.put_frame(answer.TYPE, head + payload)
+        elif link.connected_now:
+            try:
+                link.lanes.put_response(message_type, answer.TYPE, head + payload)
+            except BusyError:
+                answer = _NO_ROOM
+                link.put_frame(answer.TYPE, head + answer.encode_payload())
+        link.meters.meter(answer.TYPE).sent += 1
+
+    def _no_response(self, result: object, message_type: int) -> GenericError:
+        """Log that a custom handler has returned no message, and return the same text for the caller."""
+        cls = self._factory.router.schema.by_type(message_type)
+        if result is None:
+            what = "None instead of a response"
+        elif isinstance(result, Message):
+            what = f"a {type(result).__name__}, which has no valid TYPE"
+        else:
+            what = f"a {type(result).__name__} instead of a Message"
+        text = f"the handler of {hex(message_type) if cls is None else cls.__name__} returned {what}"
+        self._factory.reports.error("{text}", text=text)
+        self._link.meters.meter(message_type).errors += 1
+        return GenericError(ErrorCode.INTERNAL_ERROR, 0, text)
 
     def repeat(self, exchange: int | None) -> None:
         """Send `last_payload` again, during a read. Most requests of a batch get the same response object."""
@@ -135,21 +162,31 @@ class Responder:
         )
 
     def reply_later(
-        self, response: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None
+        self, response: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None, size: int = 0
     ) -> None:
-        """Send a response to an extended peer when its Deferred fires. ``done`` is called at that point too."""
-        self.later += 1
+        """Send a response to an extended peer when its Deferred fires. ``done`` is called at that point too.
+
+        ``size`` is that of the request, which the lane of a plug-in counts.
+        """
+        lanes = self._link.lanes
+        lane = lanes.of(message_type) if message_type in CUSTOM_TYPES and self._link.member else None
+        if lane is None:
+            self.later += 1
+        else:
+            lanes.count_running(lane, 1, size)
         started = time.perf_counter()
 
         def ready(result: Any) -> None:
-            self.later -= 1
+            if lane is None:
+                self.later -= 1
+            else:
+                lanes.count_running(lane, -1, size)
             self._link.meters.meter(message_type).took(time.perf_counter() - started)
             if done is not None:
                 done()
             if isinstance(result, Failure):
                 result = self.internal_error(message_type, result, extension)
-            if result is not None:
-                self.reply(result, message_type, extension)
+            self.reply(result, message_type, extension)
             self._link.answered()
 
         response.addBoth(ready)

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.protocol import Protocol
 
-from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, RequestError
+from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, RequestError, SchemaError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT, TRANSFER_MAX_BYTES, TRANSFER_PART_BYTES
 from hypercache.net.metrics import LinkMeters
+from hypercache.net.peers._lanes import Lane, Lanes
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import PendingRequests, Sink, sink_of
 from hypercache.net.peers.value_references import RetainedCommands
 from hypercache.net.peers.write_queue import WriteQueue
-from hypercache.net.streams.fragments import Fragmenter, transfer_seconds
+from hypercache.net.streams.fragments import Fragmenter, fragment_bytes, transfer_seconds
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
-from hypercache.wire.header import LONG_TYPES, length_limits
+from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES, length_limits
 from hypercache.wire.messages import Busy, Heartbeat, HeartbeatResponse
-from hypercache.wire.parts import Payload, Pieces, joined, needs_fragments
+from hypercache.wire.parts import CutItem, Payload, Pieces, joined, needs_fragments
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -41,6 +43,7 @@ class SendingLink(Protocol):
         state: the life-cycle state.
         usable: requests may be sent, because the link is connected and not closing.
         extended: the handshake negotiated version 0x02.
+        member: the peer is a member of the cluster.
         capabilities: the capabilities that both sides have.
         address: the remote address.
         connected_now: whether the connection is open.
@@ -49,7 +52,8 @@ class SendingLink(Protocol):
         max_message: the maximum payload of a fragmented message to the peer, in bytes; 0 if it accepts no fragments.
         exchanges: the requests that await a response.
         streams: the multiplexer for bulk transfers.
-        departures: fragments and sends messages that exceed one frame.
+        lanes: the order and flow control of custom messages.
+        departures: fragments and sends the messages that exceed one frame and have no lane.
         kept: large forwarded commands that both ends retain.
         conn: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core and for a base peer.
     """
@@ -64,6 +68,7 @@ class SendingLink(Protocol):
         self.state = LinkState.DISCONNECTED
         self.usable = False
         self.extended = False
+        self.member = False
         self.capabilities = Capability(0)
         self.address = "?"
         self.connected_now = False
@@ -77,6 +82,7 @@ class SendingLink(Protocol):
             send_urgent=self._send_urgent,
             schedule_flush=self._schedule_flush,
         )
+        self.lanes = Lanes(self)
         self.departures = Fragmenter(self)
         self.kept = RetainedCommands(self)
         self.conn: Any = None
@@ -96,13 +102,15 @@ class SendingLink(Protocol):
 
         Raises:
             MessageTooLargeError: the message exceeds the peer's limit.
-            BusyError: too many large messages are waiting to be sent.
+            BusyError: too much is waiting to be sent.
+            SchemaError: the message has no type.
         """
+        _check_type(message)
         if self.extended:
             body = message.encode_body()
             payload = PLAIN_HEAD + body if extension is None else encode_extension(extension, body)
             self.check_size(message.TYPE, len(payload))
-            self.put_frame(message.TYPE, payload)
+            self._put_on(None, message.TYPE, payload)
         else:
             frame = message.encode_frame()
             self.check_size(message.TYPE, len(frame) - HEADER_BYTES)
@@ -148,12 +156,13 @@ class SendingLink(Protocol):
 
         Returns:
             A Deferred that fires with the response. It fails with RefusedError if the response is a GenericError, with BusyError if
-            too many requests are pending (nothing was sent), or with DeadlineError, LinkLostError or MessageTooLargeError.
+            too many requests are pending (nothing was sent), or with DeadlineError, LinkLostError, MessageTooLargeError
+            or SchemaError.
         """
         response: Deferred[Any] = Deferred()
         try:
             self.ask(message, sink_of(response, message.ERRORS), timeout=timeout, extension=extension)
-        except (RequestError, MessageTooLargeError) as error:
+        except (RequestError, MessageTooLargeError, SchemaError) as error:
             return fail(error)
         return response
 
@@ -182,8 +191,16 @@ class SendingLink(Protocol):
             LinkLostError: the link is closed.
             BusyError: too many requests are pending.
             MessageTooLargeError: the message exceeds the peer's limit.
+            SchemaError: the message has no type or no response type.
         """
-        self.check_can_request()
+        _check_type(message)
+        lane = None
+        if message.TYPE in CUSTOM_TYPES:
+            if message.ANSWER < 0:
+                raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
+            lane = self.lanes.of(message.TYPE)
+        is_counted = lane is not None and self.member and self.extended
+        self.check_can_request(lane if is_counted else None)
         factory = self.factory
         number: int = factory.numbers.take(1)
         if timeout is None:
@@ -210,16 +227,23 @@ class SendingLink(Protocol):
                 payload = Pieces(*pieces, is_slow=True)
             else:
                 payload = b"".join(pieces)
+            if lane is not None and lane.has_large:
+                timeout += transfer_seconds(lane.unsent_large_bytes)
+            if lane is not None and is_counted:
+                sink = partial(self._deliver_counted, lane, sink)
             self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
-            if stream is None and not is_large:
-                self.put_frame(message.TYPE, payload)
-            else:
-                try:
-                    self._put_on(stream, message.TYPE, payload)
-                except RequestError:
-                    self.exchanges.forget(number)
-                    raise
+            try:
+                self._put_on(stream, message.TYPE, payload)
+            except RequestError:
+                self.exchanges.forget(number)
+                raise
+            if lane is not None and is_counted:
+                self.lanes.count_asked(lane, 1)
         return number
+
+    def _deliver_counted(self, lane: Lane, sink: Sink, number: int, outcome: Message | RequestError) -> None:
+        self.lanes.count_asked(lane, -1)
+        sink(number, outcome)
 
     def request_batch(
         self,
@@ -270,8 +294,8 @@ class SendingLink(Protocol):
         else:
             self.put(b"".join(payloads))  # type: ignore[arg-type]
 
-    def check_can_request(self) -> None:
-        """Check that a request may be sent.
+    def check_can_request(self, lane: Lane | None = None) -> None:
+        """Check that a request may be sent. Those of a ``lane`` are counted apart from all others.
 
         Raises:
             LinkLostError: the link is closed or closing.
@@ -279,7 +303,8 @@ class SendingLink(Protocol):
         """
         if not self.usable:
             raise LinkLostError(f"the link to {self.address} is closed")
-        if len(self.exchanges) >= REQUESTS_MAX_COUNT:
+        pending = len(self.exchanges) - self.lanes.asked_count if lane is None else lane.asked_count
+        if pending >= REQUESTS_MAX_COUNT:
             self.factory.metrics.refused_requests += 1
             raise BusyError(f"{REQUESTS_MAX_COUNT} requests to {self.address} are not answered yet")
 
@@ -303,6 +328,7 @@ class SendingLink(Protocol):
             LinkLostError: the stream has ended.
             MessageTooLargeError: the message exceeds the peer's limit.
         """
+        _check_type(message)
         given = extension or Extension()
         full = Extension(None, False, stream.stream_id, given.stamp, given.trace, None, False, given.more)
         payload = encode_extension(full, message.encode_body())
@@ -342,11 +368,16 @@ class SendingLink(Protocol):
             self.outgoing.put((message_type, payload))
 
     def _put_on(self, stream: Stream | None, message_type: int, payload: Payload) -> None:
-        """Queue a version 0x02 payload on ``stream``. Use `put_frame` if that is None or the payload exceeds one frame."""
-        if stream is not None and not needs_fragments(payload, self.longest[message_type]):
+        """Queue a version 0x02 payload on ``stream``, if that is not None. A large built-in message leaves its stream."""
+        frame_bytes = self.longest[message_type]
+        if stream is not None and not needs_fragments(payload, frame_bytes):
             stream.put(message_type, payload)  # type: ignore[arg-type]
-        else:
+        elif message_type not in CUSTOM_TYPES:
             self.put_frame(message_type, payload)
+        elif stream is not None:
+            stream.put(message_type, CutItem(payload, stream.stream_id, fragment_bytes(frame_bytes)))
+        elif self.connected_now:
+            self.lanes.put(self.lanes.of(message_type), message_type, payload)
 
     def _send_urgent(self, message: Message) -> None:
         if self.connected_now and self.extended:
@@ -383,3 +414,9 @@ class SendingLink(Protocol):
         producers, self._producers = self._producers, []
         for producer in producers:
             producer.stopProducing()
+
+
+def _check_type(message: Message) -> None:
+    """Raise SchemaError for a message that could not be framed, which would close the link."""
+    if not 0 <= message.TYPE <= 0xFF:
+        raise SchemaError(f"{type(message).__name__} needs a TYPE from 0x80 to 0xEF")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 from hypercache.net.peers.lifecycle import LinkState
@@ -65,20 +66,32 @@ class GracefulShutdown:
         """Close the link once both sides have sent Goodbye and no request, response or stream is pending."""
         link = self._link
         if self._delayed is not None:
-            if link.departures.open_streams:
+            if self._has_fragments:
                 return
             goodbye, self._delayed = self._delayed, None
-            link.send(goodbye)
+            self._send_last(goodbye)
         if self._sent and self._received and not (len(link.exchanges) or len(link.streams) or link.responses_pending):
             link.lose(link.ending)
 
     def _send_goodbye(self, code: int, reason: str) -> None:
         self._sent = True
         goodbye = Goodbye(code, reason[:_REASON_MAX_CHARACTERS])
-        if self._link.departures.open_streams and not self._link.member:
-            # Goodbye would overtake the first fragment, and the peer would close the link. Members repeat what was lost.
+        if self._has_fragments:
+            # Goodbye would overtake the first fragment, and the peer would close the link.
             self._delayed = goodbye
         else:
-            self._link.send(goodbye)
+            self._send_last(goodbye)
         self._link.machine.close()
         self.check()
+
+    @property
+    def _has_fragments(self) -> bool:
+        """Whether the peer has yet to confirm a fragmented message. Members repeat their own messages if those are lost."""
+        link = self._link
+        return link.lanes.has_large or (bool(link.departures.open_streams) and not link.member)
+
+    def _send_last(self, goodbye: Goodbye) -> None:
+        """Send Goodbye after the frames that wait in lanes."""
+        for frame in self._link.lanes.take(inf):
+            self._link.outgoing.put(frame)
+        self._link.send(goodbye)

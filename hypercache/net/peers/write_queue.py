@@ -3,12 +3,12 @@
 The frames produced by one read or one reactor iteration are sent in one write. Acks that are not time-critical go out with the next
 write, or after `ANSWERS_DELAY_SECONDS`, because a separate write and peer wake-up would cost more than the acks.
 
-There are three priorities: urgent frames (Raft, heartbeats, link control), then ordinary frames in order, then a quota from each
-stream. Frames stay in this queue while the transport's buffer is full, so an urgent frame waits only for data that the transport
-already has: at most one batch and one stream quota.
+A write has urgent frames (Raft, heartbeats, link control), then ordinary frames in order, then a quota from each plug-in's lane and
+from the streams. Frames stay in this queue while the transport's buffer is full, so an urgent frame waits only for data that the
+transport already has: at most one batch and those quotas.
 
-If the queue grows, reading pauses at `PEER_OUTPUT_PAUSE_BYTES` and the link is aborted at `PEER_OUTPUT_MAX_BYTES`. Streams have
-their own limits.
+If the queue grows, reading pauses at `PEER_OUTPUT_PAUSE_BYTES` and the link is aborted at `PEER_OUTPUT_MAX_BYTES`. Lanes and
+streams have their own limits.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.net.peers._lanes import Lanes
     from hypercache.net.streams.multiplexer import Streams
 
 _log = Logger()
@@ -110,8 +111,9 @@ class WriteQueue:
         patient: how many of `frames` are acks that may be delayed.
         writable: the transport accepts more data.
         moved: reactor time at which the transport last drained a full buffer, which shows that the peer is reading.
-        waiting_bytes: the bytes waiting for the transport, excluding streams.
+        waiting_bytes: the bytes waiting for the transport, excluding lanes and streams.
         encode: converts a list of frames to bytes.
+        lanes: the queued frames of plug-ins; None until the link has them.
         streams: the multiplexer, whose frames have the lowest priority; None until the link has one.
     """
 
@@ -140,6 +142,7 @@ class WriteQueue:
         "batching",
         "encode",
         "frames",
+        "lanes",
         "moved",
         "patient",
         "streams",
@@ -166,6 +169,7 @@ class WriteQueue:
         self._sent_at = self._silent_at = 0.0
         self.waiting_bytes = 0
         self.encode: Callable[[list[Any]], bytes] = encode_frames
+        self.lanes: Lanes | None = None
         self.streams: Streams | None = None
         # Frames that could not be written immediately. They are older than `frames`.
         self._backlog: deque[Any] = deque()
@@ -211,6 +215,15 @@ class WriteQueue:
         elif self._scheduled is None:
             self._scheduled = self._clock.callLater(self._limits.delay, self._on_flush_timer)
 
+    def lanes_changed(self) -> None:
+        """Write or schedule the frame that was just added to a lane, as `put` does for its own."""
+        if self.lanes is None or self.batching:
+            return
+        if self.lanes.queued_bytes >= self._limits.bytes and not self._writing:
+            self.settle()
+        elif self._scheduled is None and self._open:
+            self._scheduled = self._clock.callLater(self._limits.delay, self._on_flush_timer)
+
     def put_encoded(self, frames: bytes, *, at_once: bool) -> None:
         """Queue encoded version 0x02 frames, usually from the compiled core.
 
@@ -251,10 +264,11 @@ class WriteQueue:
 
     def end_read(self) -> None:
         """Flush the output of a read: at the end of the iteration if the reactor supports that, otherwise now."""
-        frames, streams = self.frames, self.streams
+        frames, streams, lanes = self.frames, self.streams, self.lanes
+        has_quota = (streams is not None and streams.ready) or (lanes is not None and lanes.queued_bytes)
         if not self._has_iteration_end:
             self.settle()
-        elif len(frames) > self.patient or self._urgent or self._backlog or (streams is not None and streams.ready):
+        elif len(frames) > self.patient or self._urgent or self._backlog or has_quota:
             self.schedule_flush()
         elif frames and self._ack_timer is None and self._open:
             self._ack_timer = self._clock.callLater(ANSWERS_DELAY_SECONDS, self._on_ack_timer)
@@ -345,6 +359,8 @@ class WriteQueue:
         self.frames.clear()
         self._urgent.clear()
         self._backlog.clear()
+        if self.lanes is not None:
+            self.lanes.clear()
         self.waiting_bytes = self._urgent_bytes = self._batch_bytes = self.patient = 0
 
     def _on_flush_timer(self) -> None:
@@ -389,7 +405,7 @@ class WriteQueue:
         if self.waiting_bytes > PEER_OUTPUT_PAUSE_BYTES:
             # The link may have stopped reading, although the transport was never full.
             self._reported_full = True
-        streams = self.streams
+        streams, lanes = self.streams, self.lanes
         try:
             while self._open and (self.writable or everything):
                 batch = self._take() if self.frames or self._backlog else []
@@ -402,6 +418,8 @@ class WriteQueue:
                     self._urgent.clear()
                     self.waiting_bytes -= self._urgent_bytes
                     self._urgent_bytes = 0
+                if lanes is not None and lanes.queued_bytes:
+                    batch += lanes.take(self._limits.bytes)
                 if streams is not None and streams.ready:
                     batch += streams.take(STREAM_TURN_BYTES, refill=not everything)
                 if not batch:

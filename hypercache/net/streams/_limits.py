@@ -12,5 +12,5 @@ STREAMS_HELD_MAX_BYTES: Final = 256 * MIB
 # Fragmentation: concurrent transfers per link, and the memory of all incoming transfers.
 TRANSFERS_MAX_COUNT: Final = 4
 TRANSFERS_HELD_MAX_BYTES: Final = 2 * TRANSFER_MAX_BYTES
-# Fragmented messages of applications and plug-ins that wait to be sent on one link. A single one may be larger.
+# Fragmented responses of applications and plug-ins that wait to be sent on one link. A single one may be larger.
 CUSTOM_TRANSFERS_QUEUED_MAX_BYTES: Final = 1024 * MIB

@@ -7,7 +7,8 @@ link is lost, incomplete messages are discarded; the sender's request fails like
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from math import inf
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
@@ -19,7 +20,7 @@ from hypercache.net._limits import FRAME_TIMEOUT_SECONDS_PER_MIB
 from hypercache.net.streams._limits import CUSTOM_TRANSFERS_QUEUED_MAX_BYTES, TRANSFERS_HELD_MAX_BYTES, TRANSFERS_MAX_COUNT
 from hypercache.net.streams.stream import FINISHED, LOST
 from hypercache.wire import ErrorCode
-from hypercache.wire.events import Extended
+from hypercache.wire.decoder import decoded
 from hypercache.wire.extension import exchange_of, reply_exchange_of, reply_head
 from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES
 from hypercache.wire.messages import GenericError
@@ -31,8 +32,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.peers.sender import SendingLink
     from hypercache.net.streams.stream import Stream
-    from hypercache.wire import Message
-    from hypercache.wire.events import PartArrived
+    from hypercache.wire.events import Extended, PartArrived, Undecodable
 
 _log = Logger()
 
@@ -40,6 +40,11 @@ _log = Logger()
 def transfer_seconds(size: int) -> float:
     """Return the additional timeout for a message of ``size`` bytes, in seconds."""
     return size / MIB * FRAME_TIMEOUT_SECONDS_PER_MIB
+
+
+def fragment_bytes(frame_bytes: int) -> int:
+    """Return how much of a message's body one fragment carries on a link with that frame limit."""
+    return min(TRANSFER_PART_BYTES, frame_bytes - PART_HEAD_MAX_BYTES)
 
 
 @implementer(IPushProducer)
@@ -92,8 +97,7 @@ class Fragmenter:
             message_type, payload = self._queue[0]
             if self._fragments is None:
                 self._number += 1
-                size = min(TRANSFER_PART_BYTES, self._link.longest[message_type] - PART_HEAD_MAX_BYTES)
-                self._fragments = cut(payload, self._number, stream.stream_id, size)
+                self._fragments = cut(payload, self._number, stream.stream_id, fragment_bytes(self._link.longest[message_type]))
             number = exchange_of(payload.pieces[0])
             # Skip the rest if the request is no longer pending; the peer may have rejected it at the first fragment.
             fragment = next(self._fragments, None) if number is None or self._link.exchanges.expects(number) else None
@@ -168,7 +172,7 @@ class Reassembler:
         # By stream id: the message being reassembled, and its deadline in reactor time.
         self._assemblies: dict[int, tuple[Assembly, float]] = {}
 
-    def take(self, event: PartArrived) -> Extended | None:
+    def take(self, event: PartArrived) -> Extended | Undecodable | None:
         """Add a fragment. Return the message once it is complete.
 
         Raises:
@@ -201,8 +205,15 @@ class Reassembler:
             return None
         cls = self._link.factory.router.decoding.by_type(event.type)
         assert cls is not None
-        message: Message = cls.decode_pieces(body)
-        return Extended(message, assembly.extension, assembly.total)
+        # A message of a stream holds the credit of its last fragment.
+        size = event.size if assembly.is_item else assembly.total
+        complete: Any = decoded(cls.decode_pieces, body, event.type, assembly.extension, size)
+        return complete  # type: ignore[no-any-return]
+
+    def is_receiving(self, stream_id: int) -> bool:
+        """Return whether a message that was not refused is incomplete on a stream."""
+        entry = self._assemblies.get(stream_id)
+        return entry is not None and entry[0].wanted
 
     def _begin(self, event: PartArrived) -> bool:
         """Start reassembling a message. Return whether it is within the size limit and the budget."""
@@ -217,19 +228,32 @@ class Reassembler:
         if len(self._assemblies) >= TRANSFERS_MAX_COUNT:
             self._forget_ended()
         now = link.factory.clock.seconds()
-        self._assemblies[stream_id] = assembly, now + link.factory.settings.frame_timeout + transfer_seconds(assembly.total)
-        is_over_budget = budget.held and budget.held + assembly.total > budget.limit
-        if len(self._assemblies) > TRANSFERS_MAX_COUNT or is_over_budget or self._is_too_large(assembly):
+        # A message of a stream may wait for credit for any time, and is dropped when the stream ends.
+        deadline = inf if assembly.is_item else now + link.factory.settings.frame_timeout + transfer_seconds(assembly.total)
+        self._assemblies[stream_id] = assembly, deadline
+        if not self._has_room(assembly) or self._is_too_large(assembly):
             assembly.wanted = False
         else:
             budget.held += assembly.total
         return assembly.wanted
 
+    def _has_room(self, assembly: Assembly) -> bool:
+        """Return whether a new message is within the limits. Plug-ins leave the count and half of the budget to the cluster."""
+        budget = self._link.factory.parts
+        limit = budget.limit
+        if assembly.message_type not in CUSTOM_TYPES:
+            if sum(each.message_type not in CUSTOM_TYPES for each, _ in self._assemblies.values()) > TRANSFERS_MAX_COUNT:
+                return False
+        elif self._link.member:
+            limit //= 2
+        return not budget.held or budget.held + assembly.total <= limit
+
     def _is_too_large(self, assembly: Assembly) -> bool:
         return not self._link.member and assembly.total > self._link.factory.non_member_message_bytes
 
     def check_time(self, now: float) -> None:
-        """Drop the messages whose reassembly has timed out."""
+        """Drop the messages whose reassembly has timed out, or whose stream has ended."""
+        self._forget_ended()
         expired = [stream_id for stream_id, (_, deadline) in self._assemblies.items() if now > deadline]
         for stream_id in expired:
             _log.warn("a message from {address} took too long, and is dropped", address=self._link.address)

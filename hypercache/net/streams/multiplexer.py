@@ -166,6 +166,12 @@ class Streams:
         if not is_reported:
             self._abort(stream, REFUSED, "a message was refused")
 
+    def withhold_credit(self, stream_id: int) -> None:
+        """Call `Stream.withhold_credit`, if the stream is open."""
+        stream = self._open.get(stream_id)
+        if stream is not None:
+            stream.withhold_credit()
+
     def credited(self, update: WindowUpdate) -> None:
         """Handle a WindowUpdate. One for a stream that has ended is ignored."""
         stream = self._open.get(update.stream)

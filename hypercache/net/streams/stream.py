@@ -2,7 +2,7 @@
 
 Flow control cannot deadlock. A message of any size may be sent while any credit is left; the credit then goes negative, which the
 receiver allows. The receiver returns credit when half the window has been handled, or after every handled message while the window
-is exhausted. A sender therefore blocks only if the receiver holds a full window of unhandled messages.
+is exhausted. A sender therefore blocks only if the receiver holds a full window of unhandled messages, or a reassembled one.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from hypercache.errors import BusyError, LinkLostError
 from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_BYTES, STREAM_WINDOW_COUNT
 from hypercache.wire.messages import WindowUpdate
+from hypercache.wire.parts import CutItem
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,6 +66,7 @@ class Stream:
     __slots__ = (
         "_bytes_credit",
         "_count_credit",
+        "_is_withholding",
         "_outbox",
         "_outbox_bytes",
         "_producer",
@@ -100,7 +102,7 @@ class Stream:
         self.queued = False
         self.served = 0
         self._streams = streams
-        self._outbox: deque[tuple[int, bytes]] = deque()
+        self._outbox: deque[tuple[int, bytes | CutItem]] = deque()
         self._outbox_bytes = 0
         self._count_credit = STREAM_WINDOW_COUNT
         self._bytes_credit = STREAM_WINDOW_BYTES
@@ -109,6 +111,7 @@ class Stream:
         self._unhandled_bytes = 0
         self._unreturned_count = 0
         self._unreturned_bytes = 0
+        self._is_withholding = False
         self._producer: Any = None
         self._producer_paused = False
 
@@ -119,8 +122,8 @@ class Stream:
         """Whether the send queue is full, so that `put` would raise."""
         return len(self._outbox) >= STREAM_OUTBOX_MAX_COUNT or self._outbox_bytes >= STREAM_WINDOW_BYTES
 
-    def put(self, message_type: int, payload: bytes) -> None:
-        """Queue a version 0x02 frame. ``payload`` is the extension, with this stream's id, followed by the body.
+    def put(self, message_type: int, payload: bytes | CutItem) -> None:
+        """Queue a version 0x02 message. ``payload`` is the extension, with this stream's id, followed by the body.
 
         Raises:
             BusyError: `STREAM_OUTBOX_MAX_COUNT` messages or `STREAM_WINDOW_BYTES` are already waiting for credit.
@@ -198,13 +201,19 @@ class Stream:
 
     def next_frame(self) -> tuple[int, bytes]:
         """Remove and return the next frame. Requires `can_send`."""
-        frame = self._outbox.popleft()
-        size = len(frame[1])
-        self._outbox_bytes -= size
+        message_type, queued = self._outbox[0]
+        if isinstance(queued, CutItem):
+            payload = queued.pop()
+            is_last = queued.next is None
+        else:
+            payload, is_last = queued, True
+        if is_last:
+            self._outbox.popleft()
+            self._outbox_bytes -= len(queued)
         self._count_credit -= 1
-        self._bytes_credit -= size
+        self._bytes_credit -= len(payload)
         self.known = True
-        return frame
+        return message_type, payload
 
     def update_producer(self) -> None:
         """Pause the producer if the queue is full, and resume it once the queue is empty."""
@@ -246,6 +255,10 @@ class Stream:
             self._return_credit()
         return True
 
+    def withhold_credit(self) -> None:
+        """Return no credit until all messages are handled. The next is reassembled, and far larger than its credit."""
+        self._is_withholding = True
+
     def received(self, message: Message, size: int) -> bool:
         """Pass a delivered message to `on_message`. Return False if that is unset, so that the type's handler must get it."""
         if self.on_message is None:
@@ -270,6 +283,8 @@ class Stream:
         self._streams.held_bytes -= size
         self._unreturned_count += 1
         self._unreturned_bytes += size
+        if not self._unhandled_count:
+            self._is_withholding = False
         half = self._unreturned_count * 2 >= STREAM_WINDOW_COUNT or self._unreturned_bytes * 2 >= STREAM_WINDOW_BYTES
         if half or self._window_exhausted:
             self._return_credit()
@@ -299,6 +314,8 @@ class Stream:
         )
 
     def _return_credit(self) -> None:
+        if self._is_withholding:
+            return
         count, self._unreturned_count = self._unreturned_count, 0
         size, self._unreturned_bytes = self._unreturned_bytes, 0
         if self.ended is not None or self.given_up:

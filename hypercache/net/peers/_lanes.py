@@ -1,0 +1,163 @@
+"""Order and flow control of custom messages: each plug-in has its own *lane* on a link.
+
+A link between members also carries Raft and replication, so a plug-in must not fill its write queue, use up its requests or stop
+its reading. There, the lane holds the plug-in's unsent frames and counts its requests, and what exceeds a limit is refused.
+
+Any other link serves only its peer, so TCP back pressure applies. Its lane is used only to keep the order around a fragmented
+message.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from hypercache.errors import BusyError
+from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT
+from hypercache.net.peers._limits import LANE_FRAMES_MAX_BYTES, LANE_LARGE_MAX_BYTES, LANE_RUNNING_MAX_BYTES
+from hypercache.net.streams.fragments import Fragmenter
+from hypercache.wire.parts import Payload, Pieces, needs_fragments
+
+if TYPE_CHECKING:
+    from hypercache.net.peers.sender import SendingLink
+
+
+class Lane:
+    """One plug-in's traffic on one link.
+
+    Attributes:
+        queue: the unsent messages in order, as type and payload. Those that need fragments are `Pieces`.
+        frame_bytes, large_bytes: the size of the queued messages that fit into a frame, and of the others.
+        fragmenter: sends one large message at a time. The next message waits until the peer has confirmed it.
+        asked_count: the plug-in's requests that await a response.
+        running_count, running_bytes: the peer's messages whose handlers have not finished.
+    """
+
+    __slots__ = ("asked_count", "fragmenter", "frame_bytes", "large_bytes", "queue", "running_bytes", "running_count")
+
+    def __init__(self, link: SendingLink) -> None:
+        self.queue: deque[tuple[int, Payload]] = deque()
+        self.fragmenter = Fragmenter(link)
+        self.frame_bytes = self.large_bytes = 0
+        self.asked_count = self.running_count = self.running_bytes = 0
+
+    @property
+    def has_large(self) -> bool:
+        """Whether a fragmented message is queued or not yet confirmed."""
+        return bool(self.large_bytes or self.fragmenter.open_streams)
+
+    @property
+    def unsent_large_bytes(self) -> int:
+        """The size of the fragmented messages that are not completely sent."""
+        return self.large_bytes + self.fragmenter.waiting_bytes
+
+    @property
+    def can_run(self) -> bool:
+        """Whether another message may be passed to a handler."""
+        return self.running_count < REQUESTS_MAX_COUNT and self.running_bytes < LANE_RUNNING_MAX_BYTES
+
+
+class Lanes:
+    """The lanes of one link.
+
+    Attributes:
+        queued_bytes: the size of all queued messages, with their headers.
+        asked_count, running_count: the totals of all lanes. They do not count towards the link's own limits.
+    """
+
+    __slots__ = ("_by_owner", "_link", "asked_count", "queued_bytes", "running_count")
+
+    def __init__(self, link: SendingLink) -> None:
+        self._link = link
+        # The lane of None has the responses that overtake a fragmented message.
+        self._by_owner: dict[str | None, Lane] = {}
+        self.queued_bytes = self.asked_count = self.running_count = 0
+
+    def of(self, message_type: int) -> Lane:
+        """Return the lane of the plug-in that has declared a type."""
+        return self._lane(self._link.factory.router.schema.owners.get(message_type, ""))
+
+    def _lane(self, owner: str | None) -> Lane:
+        lane = self._by_owner.get(owner)
+        if lane is None:
+            lane = self._by_owner[owner] = Lane(self._link)
+        return lane
+
+    @property
+    def has_large(self) -> bool:
+        """Whether any lane has a fragmented message."""
+        return any(lane.has_large for lane in self._by_owner.values())
+
+    def count_asked(self, lane: Lane, change: int) -> None:
+        """Count a request that is sent (1) or has its outcome (-1)."""
+        lane.asked_count += change
+        self.asked_count += change
+
+    def count_running(self, lane: Lane, change: int, size: int) -> None:
+        """Count a handler that waits (1) or has finished (-1), and the size of its message."""
+        lane.running_count += change
+        lane.running_bytes += change * size
+        self.running_count += change
+
+    def put(self, lane: Lane, message_type: int, payload: Payload) -> None:
+        """Send a message after the earlier ones of its lane. Raises BusyError if the lane is full."""
+        link, size = self._link, len(payload)
+        if needs_fragments(payload, link.longest[message_type]):
+            unsent = lane.unsent_large_bytes
+            if unsent and unsent + size > LANE_LARGE_MAX_BYTES:
+                raise BusyError(f"{unsent} bytes of large messages to {link.address} are not sent yet")
+            payload = payload if isinstance(payload, Pieces) else Pieces(payload)
+            lane.large_bytes += size
+        elif not (link.member or lane.queue or lane.fragmenter.open_streams):
+            link.outgoing.put((message_type, payload))
+            return
+        elif lane.frame_bytes >= LANE_FRAMES_MAX_BYTES:
+            raise BusyError(f"{lane.frame_bytes} bytes of this plug-in's messages to {link.address} are not sent yet")
+        else:
+            lane.frame_bytes += HEADER_BYTES + size
+        lane.queue.append((message_type, payload))
+        self.queued_bytes += HEADER_BYTES + size
+        link.outgoing.lanes_changed()
+
+    def put_response(self, request_type: int, message_type: int, payload: bytes) -> None:
+        """Like `put`, for a response that fits into a frame. It overtakes a fragmented message, or its caller would time out."""
+        lane = self.of(request_type)
+        self.put(self._lane(None) if lane.has_large else lane, message_type, payload)
+
+    def take(self, max_bytes: float) -> list[tuple[int, Payload]]:
+        """Remove and return about ``max_bytes`` of frames from each lane, and start the fragmented messages whose turn it is."""
+        frames: list[tuple[int, Payload]] = []
+        for lane in self._by_owner.values():
+            queue = lane.queue
+            taken = 0
+            while queue and taken < max_bytes and not lane.fragmenter.open_streams:
+                if isinstance(queue[0][1], Pieces):
+                    self._start_large(lane)
+                    break
+                frames.append(queue.popleft())
+                taken += HEADER_BYTES + len(frames[-1][1])
+            lane.frame_bytes -= taken
+            self.queued_bytes -= taken
+        return frames
+
+    def _start_large(self, lane: Lane) -> None:
+        link = self._link
+        if link.outgoing.waiting_bytes and not link.member:
+            # The fragments would overtake the frames that have bypassed the lane.
+            return
+        message_type, payload = lane.queue[0]
+        try:
+            lane.fragmenter.put(message_type, payload)
+        except BusyError:
+            # All streams are in use. The end of one is a read, after which `take` is called again.
+            return
+        lane.queue.popleft()
+        lane.large_bytes -= len(payload)
+        self.queued_bytes -= HEADER_BYTES + len(payload)
+
+    def clear(self) -> None:
+        """Drop the queued messages, because the link is closed."""
+        for lane in self._by_owner.values():
+            lane.queue.clear()
+            lane.frame_bytes = lane.large_bytes = 0
+        self.queued_bytes = 0

@@ -1,0 +1,12 @@
+from __future__ import annotations
+
+import pytest_twisted
+
+from tests.roles.custom_links import Links
+
+
+@pytest_twisted.async_yield_fixture
+async def links():
+    opened = Links()
+    yield opened
+    await opened.close()
