@@ -62,16 +62,18 @@ class Lanes:
 
     Attributes:
         queued_bytes: the size of all queued messages, with their headers.
+        has_fragmented: whether a fragmented message was ever queued. Until then, the frames of a non-member need no lane.
         asked_count, running_count: the totals of all lanes. They do not count towards the link's own limits.
     """
 
-    __slots__ = ("_by_owner", "_link", "asked_count", "queued_bytes", "running_count")
+    __slots__ = ("_by_owner", "_link", "asked_count", "has_fragmented", "queued_bytes", "running_count")
 
     def __init__(self, link: SendingLink) -> None:
         self._link = link
         # The lane of None has the responses that overtake a fragmented message.
         self._by_owner: dict[str | None, Lane] = {}
         self.queued_bytes = self.asked_count = self.running_count = 0
+        self.has_fragmented = False
 
     def of(self, message_type: int) -> Lane:
         """Return the lane of the plug-in that has declared a type."""
@@ -108,6 +110,7 @@ class Lanes:
                 raise BusyError(f"{unsent} bytes of large messages to {link.address} are not sent yet")
             payload = payload if isinstance(payload, Pieces) else Pieces(payload)
             lane.large_bytes += size
+            self.has_fragmented = True
         elif not (link.member or lane.queue or lane.fragmenter.open_streams):
             link.outgoing.put((message_type, payload))
             return
@@ -121,6 +124,9 @@ class Lanes:
 
     def put_response(self, request_type: int, message_type: int, payload: bytes) -> None:
         """Like `put`, for a response that fits into a frame. It overtakes a fragmented message, or its caller would time out."""
+        if not (self._link.member or self.has_fragmented):
+            self._link.outgoing.put((message_type, payload))
+            return
         lane = self.of(request_type)
         self.put(self._lane(None) if lane.has_large else lane, message_type, payload)
 

@@ -198,7 +198,8 @@ class SendingLink(Protocol):
         if message.TYPE in CUSTOM_TYPES:
             if message.ANSWER < 0:
                 raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
-            lane = self.lanes.of(message.TYPE)
+            if self.member or self.lanes.has_fragmented:
+                lane = self.lanes.of(message.TYPE)
         is_counted = lane is not None and self.member and self.extended
         self.check_can_request(lane if is_counted else None)
         factory = self.factory
@@ -232,6 +233,9 @@ class SendingLink(Protocol):
             if lane is not None and is_counted:
                 sink = partial(self._deliver_counted, lane, sink)
             self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
+            if lane is None and stream is None and not is_large:
+                self.put_frame(message.TYPE, payload)
+                return number
             try:
                 self._put_on(stream, message.TYPE, payload)
             except RequestError:
