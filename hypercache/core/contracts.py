@@ -986,6 +986,13 @@ class LayersLike(Protocol):
     def receive(self, frames: list[tuple[int, bytes]]) -> None: ...
 
 
+class LanesLike(Protocol):
+    """The traffic of plug-ins on a link."""
+
+    @property
+    def pending_count(self) -> int: ...
+
+
 class FragmenterLike(Protocol):
     """The large messages that a link has yet to send."""
 
@@ -1065,6 +1072,8 @@ class LinkLike(Protocol[MessageT_contra]):
     def layering(self) -> LayersLike: ...
     @property
     def departures(self) -> FragmenterLike: ...
+    @property
+    def lanes(self) -> LanesLike: ...
     @property
     def exchanges(self) -> PendingRequestsLike[MessageT_contra]: ...
     @property

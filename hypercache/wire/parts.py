@@ -79,7 +79,7 @@ def cut(payload: Pieces, transfer: int, stream: int, part_bytes: int) -> Iterato
         offset += sum(map(len, slices))
 
 
-class CutItem:
+class FragmentedItem:
     """A large message of a stream, which is split as it is sent.
 
     Attributes:

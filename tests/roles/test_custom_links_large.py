@@ -179,6 +179,19 @@ async def test_graceful_close_delivers_a_large_message_first(pair, side):
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("size", [10, LARGE])
+@pytest_twisted.ensureDeferred
+async def test_graceful_close_delivers_the_first_message_of_a_stream(pair, size):
+    await pair.open()
+    stream = pair.link.open_stream()
+    pair.link.send_on(stream, Note(data(size)))
+    stream.finish()
+    pair.link.retire("done")
+    assert await pair.has_received(size)
+    await pair.link.when_lost().addTimeout(3, reactor)
+
+
+@pytest.mark.medium
 @pytest_twisted.ensureDeferred
 async def test_queue_of_large_messages_is_limited(pair, monkeypatch):
     monkeypatch.setattr("hypercache.net.peers._lanes.LANE_LARGE_MAX_BYTES", LARGE)

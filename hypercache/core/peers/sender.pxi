@@ -213,7 +213,10 @@ cdef class Sender:
         return number
 
     cdef bint can_request(self) except -1:
-        return len(self.awaited) < AWAITED_MAX_COUNT and self.peer.usable
+        cdef Py_ssize_t count = len(self.awaited)
+        if count >= AWAITED_MAX_COUNT:
+            count -= <Py_ssize_t>self.peer.lanes.pending_count
+        return count < AWAITED_MAX_COUNT and self.peer.usable
 
     cdef int expect(self, uint32_t number, uint8_t type, uint8_t answer_type, sink, double timeout) except -1:
         """Register the sink for a request's response."""

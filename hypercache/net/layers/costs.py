@@ -20,6 +20,7 @@ from hypercache.wire.messages import (
     Hello,
     HelloReply,
     KeepAlive,
+    LanePause,
     PreVoteRequest,
     PreVoteResponse,
     StreamReset,
@@ -48,7 +49,7 @@ _RAFT: Final = range(0x10, 0x1D)
 _FREE_IN_ORDER: Final = frozenset(
     each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, Declaration, Goodbye, StreamReset)
 )
-_FREE_OVERTAKING: Final = frozenset(each.TYPE for each in (KeepAlive, WindowUpdate, GenericError))
+_FREE_OVERTAKING: Final = frozenset(each.TYPE for each in (KeepAlive, WindowUpdate, LanePause, GenericError))
 _ENTRY: Final = re.compile(r"(0[xX][0-9a-fA-F]{1,2}|[A-Za-z]\w*)=([0-9]{1,9})")
 
 

@@ -1,7 +1,8 @@
 """Order and flow control of custom messages: each plug-in has its own *lane* on a link.
 
 A link between members also carries Raft and replication, so a plug-in must not fill its write queue, use up its requests or stop
-its reading. There, the lane holds the plug-in's unsent frames and counts its requests, and what exceeds a limit is refused.
+its reading. There, the lane holds the plug-in's unsent frames and counts its requests, and a receiver at its limit
+pauses the sender's lane.
 
 Any other link serves only its peer, so TCP back pressure applies. Its lane is used only to keep the order around a fragmented
 message.
@@ -16,6 +17,8 @@ from hypercache.errors import BusyError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT
 from hypercache.net.peers._limits import LANE_FRAMES_MAX_BYTES, LANE_LARGE_MAX_BYTES, LANE_RUNNING_MAX_BYTES
 from hypercache.net.streams.fragments import Fragmenter
+from hypercache.wire.header import CUSTOM_TYPES
+from hypercache.wire.messages import LanePause
 from hypercache.wire.parts import Payload, Pieces, needs_fragments
 
 if TYPE_CHECKING:
@@ -29,17 +32,30 @@ class Lane:
         queue: the unsent messages in order, as type and payload. Those that need fragments are `Pieces`.
         frame_bytes, large_bytes: the size of the queued messages that fit into a frame, and of the others.
         fragmenter: sends one large message at a time. The next message waits until the peer has confirmed it.
-        asked_count: the plug-in's requests that await a response.
+        pending_count: the plug-in's requests that await a response.
         running_count, running_bytes: the peer's messages whose handlers have not finished.
+        is_paused: whether the peer has paused this side's messages.
+        paused_type: the type with which this side has paused the peer's messages; 0 if it has not.
     """
 
-    __slots__ = ("asked_count", "fragmenter", "frame_bytes", "large_bytes", "queue", "running_bytes", "running_count")
+    __slots__ = (
+        "fragmenter",
+        "frame_bytes",
+        "is_paused",
+        "large_bytes",
+        "paused_type",
+        "pending_count",
+        "queue",
+        "running_bytes",
+        "running_count",
+    )
 
     def __init__(self, link: SendingLink) -> None:
         self.queue: deque[tuple[int, Payload]] = deque()
         self.fragmenter = Fragmenter(link)
-        self.frame_bytes = self.large_bytes = 0
-        self.asked_count = self.running_count = self.running_bytes = 0
+        self.frame_bytes = self.large_bytes = self.paused_type = 0
+        self.is_paused = False
+        self.pending_count = self.running_count = self.running_bytes = 0
 
     @property
     def has_large(self) -> bool:
@@ -52,9 +68,9 @@ class Lane:
         return self.large_bytes + self.fragmenter.waiting_bytes
 
     @property
-    def can_run(self) -> bool:
-        """Whether another message may be passed to a handler."""
-        return self.running_count < REQUESTS_MAX_COUNT and self.running_bytes < LANE_RUNNING_MAX_BYTES
+    def load(self) -> float:
+        """The share of its limit that the unfinished handlers use."""
+        return max(self.running_count / REQUESTS_MAX_COUNT, self.running_bytes / LANE_RUNNING_MAX_BYTES)
 
 
 class Lanes:
@@ -62,18 +78,20 @@ class Lanes:
 
     Attributes:
         queued_bytes: the size of all queued messages, with their headers.
-        has_fragmented: whether a fragmented message was ever queued. Until then, the frames of a non-member need no lane.
-        asked_count, running_count: the totals of all lanes. They do not count towards the link's own limits.
+        is_in_use: whether a fragmented message was ever queued. Until then, the frames of a non-member need no lane.
+        large_responses: sends the responses that need fragments, which have no order.
+        pending_count, running_count: the totals of all lanes. They do not count towards the link's own limits.
     """
 
-    __slots__ = ("_by_owner", "_link", "asked_count", "has_fragmented", "queued_bytes", "running_count")
+    __slots__ = ("_by_owner", "_link", "is_in_use", "large_responses", "pending_count", "queued_bytes", "running_count")
 
     def __init__(self, link: SendingLink) -> None:
         self._link = link
-        # The lane of None has the responses that overtake a fragmented message.
+        # The lane of None has the responses that overtake a lane that waits.
         self._by_owner: dict[str | None, Lane] = {}
-        self.queued_bytes = self.asked_count = self.running_count = 0
-        self.has_fragmented = False
+        self.queued_bytes = self.pending_count = self.running_count = 0
+        self.is_in_use = False
+        self.large_responses = Fragmenter(link)
 
     def of(self, message_type: int) -> Lane:
         """Return the lane of the plug-in that has declared a type."""
@@ -87,19 +105,34 @@ class Lanes:
 
     @property
     def has_large(self) -> bool:
-        """Whether any lane has a fragmented message."""
-        return any(lane.has_large for lane in self._by_owner.values())
+        """Whether a fragmented message is queued or not yet confirmed."""
+        return bool(self.large_responses.open_streams) or any(lane.has_large for lane in self._by_owner.values())
 
-    def count_asked(self, lane: Lane, change: int) -> None:
+    def count_pending(self, lane: Lane, change: int) -> None:
         """Count a request that is sent (1) or has its outcome (-1)."""
-        lane.asked_count += change
-        self.asked_count += change
+        lane.pending_count += change
+        self.pending_count += change
 
-    def count_running(self, lane: Lane, change: int, size: int) -> None:
-        """Count a handler that waits (1) or has finished (-1), and the size of its message."""
+    def count_running(self, message_type: int, change: int, size: int) -> None:
+        """Count a handler that waits (1) or has finished (-1), with its message's size. Pause or resume the peer."""
+        lane = self.of(message_type)
         lane.running_count += change
         lane.running_bytes += change * size
         self.running_count += change
+        if lane.paused_type and lane.load <= 0.5:
+            self._link.streams.send_urgent(LanePause(lane.paused_type, is_paused=False))
+            lane.paused_type = 0
+        elif not lane.paused_type and lane.load >= 1 and self._link.peer_has_lanes:
+            self._link.streams.send_urgent(LanePause(message_type, is_paused=True))
+            lane.paused_type = message_type
+
+    def must_refuse(self, message_type: int) -> bool:
+        """Return whether a message would exceed its lane's limit, and comes from a release that cannot be paused."""
+        return message_type in CUSTOM_TYPES and not self._link.peer_has_lanes and self.of(message_type).load >= 1
+
+    def pause_received(self, pause: LanePause) -> None:
+        """Pause or resume a lane. The end of the read flushes it."""
+        self.of(pause.type).is_paused = pause.is_paused and self._link.member
 
     def put(self, lane: Lane, message_type: int, payload: Payload) -> None:
         """Send a message after the earlier ones of its lane. Raises BusyError if the lane is full."""
@@ -110,7 +143,7 @@ class Lanes:
                 raise BusyError(f"{unsent} bytes of large messages to {link.address} are not sent yet")
             payload = payload if isinstance(payload, Pieces) else Pieces(payload)
             lane.large_bytes += size
-            self.has_fragmented = True
+            self.is_in_use = True
         elif not (link.member or lane.queue or lane.fragmenter.open_streams):
             link.outgoing.put((message_type, payload))
             return
@@ -123,12 +156,12 @@ class Lanes:
         link.outgoing.lanes_changed()
 
     def put_response(self, request_type: int, message_type: int, payload: bytes) -> None:
-        """Like `put`, for a response that fits into a frame. It overtakes a fragmented message, or its caller would time out."""
-        if not (self._link.member or self.has_fragmented):
+        """Like `put`, for a response that fits into a frame. It overtakes a lane that waits, or its caller would time out."""
+        if not (self._link.member or self.is_in_use):
             self._link.outgoing.put((message_type, payload))
             return
         lane = self.of(request_type)
-        self.put(self._lane(None) if lane.has_large else lane, message_type, payload)
+        self.put(self._lane(None) if lane.has_large or lane.is_paused else lane, message_type, payload)
 
     def take(self, max_bytes: float) -> list[tuple[int, Payload]]:
         """Remove and return about ``max_bytes`` of frames from each lane, and start the fragmented messages whose turn it is."""
@@ -136,7 +169,7 @@ class Lanes:
         for lane in self._by_owner.values():
             queue = lane.queue
             taken = 0
-            while queue and taken < max_bytes and not lane.fragmenter.open_streams:
+            while queue and taken < max_bytes and not (lane.is_paused or lane.fragmenter.open_streams):
                 if isinstance(queue[0][1], Pieces):
                     self._start_large(lane)
                     break
@@ -155,7 +188,7 @@ class Lanes:
         try:
             lane.fragmenter.put(message_type, payload)
         except BusyError:
-            # All streams are in use. The end of one is a read, after which `take` is called again.
+            # All streams are in use. The end of one causes another flush.
             return
         lane.queue.popleft()
         lane.large_bytes -= len(payload)

@@ -27,7 +27,17 @@ from hypercache.net.streams._preparation import PreparedMessages
 from hypercache.wire import ErrorCode, events
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION
-from hypercache.wire.messages import Declaration, GenericError, Goodbye, HashRingUpdate, Hello, KeepAlive, StreamReset, WindowUpdate
+from hypercache.wire.messages import (
+    Declaration,
+    GenericError,
+    Goodbye,
+    HashRingUpdate,
+    Hello,
+    KeepAlive,
+    LanePause,
+    StreamReset,
+    WindowUpdate,
+)
 from hypercache.wire.parts import is_stream_item
 
 if TYPE_CHECKING:
@@ -35,7 +45,7 @@ if TYPE_CHECKING:
     from hypercache.net.streams.multiplexer import Stream
     from hypercache.wire import Extension, Message
 
-_CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE, Declaration.TYPE))
+_CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE, Declaration.TYPE, LanePause.TYPE))
 """Flow control, shutdown and declaration messages, which the link handles itself."""
 
 _LINK_TYPES: Final = _CONTROL | HANDSHAKE_TYPES | {KeepAlive.TYPE}
@@ -107,6 +117,11 @@ class Dispatcher:
     def _refuse_undecodable(self, event: events.Undecodable) -> None:
         """Fail the request of a custom message that cannot be used, on whichever side that request began."""
         link, extension = self._link, event.extension
+        if not link.decoder.authenticated:
+            # It must learn neither versions nor fields.
+            self.responder.refuse(FrameError(event.type, ErrorCode.MALFORMED_MESSAGE, "malformed message"))
+            link.close_after_pending("it sent a malformed message before it had authenticated")
+            return
         text = link.declarations.explain(event.type, event.reason)
         self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
         error = FrameError(event.type, ErrorCode.MALFORMED_MESSAGE, text)
@@ -371,7 +386,7 @@ class Dispatcher:
         """Pass a request to its handler and respond. Return True if the response is deferred; it releases the stream credit."""
         message, extension, responder, tracer = event.message, event.extension, self.responder, self._factory.tracer
         link = self._link
-        if link.lanes.running_count and stream is None and self._is_overloaded(message.TYPE):
+        if link.lanes.running_count and stream is None and link.lanes.must_refuse(message.TYPE):
             text = f"too many {type(message).__name__} and other messages of its plug-in wait in their handlers"
             self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
             responder.refuse(FrameError(message.TYPE, ErrorCode.RATE_LIMITED, text), extension)
@@ -397,9 +412,6 @@ class Dispatcher:
         else:
             responder.reply(response, message.TYPE, extension)
         return False
-
-    def _is_overloaded(self, message_type: int) -> bool:
-        return message_type in CUSTOM_TYPES and not self._link.lanes.of(message_type).can_run
 
     def _fragment_received(self, event: events.PartArrived) -> None:
         """Buffer a fragment, and dispatch the message when its last fragment arrives."""
@@ -482,5 +494,7 @@ class Dispatcher:
             self._link.streams.reset_received(message)
         elif isinstance(message, Declaration):
             self._link.declarations.received(message)
+        elif isinstance(message, LanePause):
+            self._link.lanes.pause_received(message)
         elif isinstance(message, Goodbye):
             self._link.shutdown.on_goodbye(message)

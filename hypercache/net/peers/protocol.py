@@ -250,7 +250,8 @@ class PeerLink(SendingLink):
             own, other = self.own_greeting.nonce, self.greeting.nonce
             self.sealer, self.unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
             self.outgoing.seal_by(self.sealer.seal)
-        if self.greeting is not None and self.greeting.has_declarations:
+        self.peer_has_lanes = self.greeting is not None and self.greeting.has_lanes
+        if self.peer_has_lanes:
             self.declarations.announce()
         self._enable_fast_path()
         self.machine.trust()

@@ -115,7 +115,8 @@ class Responder:
         if link.is_fragmented(answer, len(payload) + REPLY_HEAD_BYTES):
             try:
                 link.check_size(answer.TYPE, len(payload) + REPLY_HEAD_BYTES)
-                link.put_frame(answer.TYPE, Pieces(head, payload, is_slow=True))
+                put = link.lanes.large_responses.put if is_custom else link.put_frame
+                put(answer.TYPE, Pieces(head, payload, is_slow=True))
             except MessageTooLargeError:
                 limit = link.carries(answer.TYPE)
                 text = f"the response of {len(payload)} bytes exceeds the limit of {limit} bytes of this link"
@@ -169,18 +170,18 @@ class Responder:
         ``size`` is that of the request, which the lane of a plug-in counts.
         """
         lanes = self._link.lanes
-        lane = lanes.of(message_type) if message_type in CUSTOM_TYPES and self._link.member else None
-        if lane is None:
-            self.later += 1
+        has_lane = message_type in CUSTOM_TYPES and self._link.member
+        if has_lane:
+            lanes.count_running(message_type, 1, size)
         else:
-            lanes.count_running(lane, 1, size)
+            self.later += 1
         started = time.perf_counter()
 
         def ready(result: Any) -> None:
-            if lane is None:
-                self.later -= 1
+            if has_lane:
+                lanes.count_running(message_type, -1, size)
             else:
-                lanes.count_running(lane, -1, size)
+                self.later -= 1
             self._link.meters.meter(message_type).took(time.perf_counter() - started)
             if done is not None:
                 done()

@@ -22,7 +22,7 @@ from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
 from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES, length_limits
 from hypercache.wire.messages import Busy, Heartbeat, HeartbeatResponse
-from hypercache.wire.parts import CutItem, Payload, Pieces, joined, needs_fragments
+from hypercache.wire.parts import FragmentedItem, Payload, Pieces, joined, needs_fragments
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -44,6 +44,7 @@ class SendingLink(Protocol):
         usable: requests may be sent, because the link is connected and not closing.
         extended: the handshake negotiated version 0x02.
         member: the peer is a member of the cluster.
+        peer_has_lanes: `Hello.has_lanes` of the peer.
         capabilities: the capabilities that both sides have.
         address: the remote address.
         connected_now: whether the connection is open.
@@ -68,7 +69,7 @@ class SendingLink(Protocol):
         self.state = LinkState.DISCONNECTED
         self.usable = False
         self.extended = False
-        self.member = False
+        self.member = self.peer_has_lanes = False
         self.capabilities = Capability(0)
         self.address = "?"
         self.connected_now = False
@@ -198,7 +199,7 @@ class SendingLink(Protocol):
         if message.TYPE in CUSTOM_TYPES:
             if message.ANSWER < 0:
                 raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
-            if self.member or self.lanes.has_fragmented:
+            if self.member or self.lanes.is_in_use:
                 lane = self.lanes.of(message.TYPE)
         is_counted = lane is not None and self.member and self.extended
         self.check_can_request(lane if is_counted else None)
@@ -242,11 +243,11 @@ class SendingLink(Protocol):
                 self.exchanges.forget(number)
                 raise
             if lane is not None and is_counted:
-                self.lanes.count_asked(lane, 1)
+                self.lanes.count_pending(lane, 1)
         return number
 
     def _deliver_counted(self, lane: Lane, sink: Sink, number: int, outcome: Message | RequestError) -> None:
-        self.lanes.count_asked(lane, -1)
+        self.lanes.count_pending(lane, -1)
         sink(number, outcome)
 
     def request_batch(
@@ -307,7 +308,7 @@ class SendingLink(Protocol):
         """
         if not self.usable:
             raise LinkLostError(f"the link to {self.address} is closed")
-        pending = len(self.exchanges) - self.lanes.asked_count if lane is None else lane.asked_count
+        pending = len(self.exchanges) - self.lanes.pending_count if lane is None else lane.pending_count
         if pending >= REQUESTS_MAX_COUNT:
             self.factory.metrics.refused_requests += 1
             raise BusyError(f"{REQUESTS_MAX_COUNT} requests to {self.address} are not answered yet")
@@ -372,14 +373,14 @@ class SendingLink(Protocol):
             self.outgoing.put((message_type, payload))
 
     def _put_on(self, stream: Stream | None, message_type: int, payload: Payload) -> None:
-        """Queue a version 0x02 payload on ``stream``, if that is not None. A large built-in message leaves its stream."""
+        """Queue a version 0x02 payload on ``stream``, if that is not None. Only a custom message is fragmented on it."""
         frame_bytes = self.longest[message_type]
         if stream is not None and not needs_fragments(payload, frame_bytes):
             stream.put(message_type, payload)  # type: ignore[arg-type]
         elif message_type not in CUSTOM_TYPES:
             self.put_frame(message_type, payload)
-        elif stream is not None:
-            stream.put(message_type, CutItem(payload, stream.stream_id, fragment_bytes(frame_bytes)))
+        elif stream is not None and self.peer_has_lanes:
+            stream.put(message_type, FragmentedItem(payload, stream.stream_id, fragment_bytes(frame_bytes)))
         elif self.connected_now:
             self.lanes.put(self.lanes.of(message_type), message_type, payload)
 

@@ -66,7 +66,7 @@ class GracefulShutdown:
         """Close the link once both sides have sent Goodbye and no request, response or stream is pending."""
         link = self._link
         if self._delayed is not None:
-            if self._has_fragments:
+            if self._must_wait:
                 return
             goodbye, self._delayed = self._delayed, None
             self._send_last(goodbye)
@@ -76,8 +76,8 @@ class GracefulShutdown:
     def _send_goodbye(self, code: int, reason: str) -> None:
         self._sent = True
         goodbye = Goodbye(code, reason[:_REASON_MAX_CHARACTERS])
-        if self._has_fragments:
-            # Goodbye would overtake the first fragment, and the peer would close the link.
+        if self._must_wait and not (self._link.member and reason == SHUTTING_DOWN):
+            # Goodbye would overtake the first fragment, and the peer would close the link. A node that stops does not wait.
             self._delayed = goodbye
         else:
             self._send_last(goodbye)
@@ -85,10 +85,10 @@ class GracefulShutdown:
         self.check()
 
     @property
-    def _has_fragments(self) -> bool:
-        """Whether the peer has yet to confirm a fragmented message. Members repeat their own messages if those are lost."""
+    def _must_wait(self) -> bool:
+        """Whether the peer may not know of a message that is on its way. Members repeat their built-in ones if those are lost."""
         link = self._link
-        return link.lanes.has_large or (bool(link.departures.open_streams) and not link.member)
+        return link.lanes.has_large or (not link.member and (bool(link.departures.open_streams) or link.streams.has_unseen))
 
     def _send_last(self, goodbye: Goodbye) -> None:
         """Send Goodbye after the frames that wait in lanes."""

@@ -394,7 +394,7 @@ class WriteQueue:
         self.frames.clear()
         self._batch_bytes = self.patient = 0
 
-    def _flush(self, *, everything: bool = False) -> None:
+    def _flush(self, *, everything: bool = False, with_lanes: bool = True) -> None:
         """Write batches until the queue is empty or the transport is full.
 
         The same loop also writes frames that callbacks or `encode` queue in the meantime.
@@ -405,7 +405,7 @@ class WriteQueue:
         if self.waiting_bytes > PEER_OUTPUT_PAUSE_BYTES:
             # The link may have stopped reading, although the transport was never full.
             self._reported_full = True
-        streams, lanes = self.streams, self.lanes
+        streams, lanes = self.streams, self.lanes if with_lanes else None
         try:
             while self._open and (self.writable or everything):
                 batch = self._take() if self.frames or self._backlog else []
@@ -484,8 +484,12 @@ class WriteQueue:
         """Resume writing, because the transport's buffer is empty."""
         self.writable = True
         self.moved = self._clock.seconds()
-        if not self.batching:
-            self._flush()
+        if self.batching:
+            return
+        # The lanes would fill the transport again before the link's producers have had their turn.
+        self._flush(with_lanes=False)
+        if self.lanes is not None and self.lanes.queued_bytes:
+            self.schedule_flush()
 
     def stopProducing(self) -> None:
         """Do nothing; `lost` cleans up when the connection closes."""

@@ -97,6 +97,11 @@ class Streams:
         """Whether any stream has frames to send."""
         return self._queued > 0
 
+    @property
+    def has_unseen(self) -> bool:
+        """Whether the first message of a stream has yet to be sent."""
+        return any(stream.queued and not stream.known for stream in self._open.values())
+
     def open(self) -> Stream:
         """Open a stream.
 
@@ -297,6 +302,8 @@ class Streams:
         """Remove a stream that the peer has never seen."""
         stream.closed = True
         del self._open[stream.stream_id]
+        # A lane may be waiting for a stream, or for the end of this one.
+        self._schedule_flush()
 
     def lost(self) -> None:
         """End all streams, because the link is lost."""

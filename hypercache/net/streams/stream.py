@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from hypercache.errors import BusyError, LinkLostError
 from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_BYTES, STREAM_WINDOW_COUNT
 from hypercache.wire.messages import WindowUpdate
-from hypercache.wire.parts import CutItem
+from hypercache.wire.parts import FragmentedItem
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -102,7 +102,7 @@ class Stream:
         self.queued = False
         self.served = 0
         self._streams = streams
-        self._outbox: deque[tuple[int, bytes | CutItem]] = deque()
+        self._outbox: deque[tuple[int, bytes | FragmentedItem]] = deque()
         self._outbox_bytes = 0
         self._count_credit = STREAM_WINDOW_COUNT
         self._bytes_credit = STREAM_WINDOW_BYTES
@@ -122,7 +122,7 @@ class Stream:
         """Whether the send queue is full, so that `put` would raise."""
         return len(self._outbox) >= STREAM_OUTBOX_MAX_COUNT or self._outbox_bytes >= STREAM_WINDOW_BYTES
 
-    def put(self, message_type: int, payload: bytes | CutItem) -> None:
+    def put(self, message_type: int, payload: bytes | FragmentedItem) -> None:
         """Queue a version 0x02 message. ``payload`` is the extension, with this stream's id, followed by the body.
 
         Raises:
@@ -202,7 +202,7 @@ class Stream:
     def next_frame(self) -> tuple[int, bytes]:
         """Remove and return the next frame. Requires `can_send`."""
         message_type, queued = self._outbox[0]
-        if isinstance(queued, CutItem):
+        if isinstance(queued, FragmentedItem):
             payload = queued.pop()
             is_last = queued.next is None
         else:
@@ -256,7 +256,7 @@ class Stream:
         return True
 
     def withhold_credit(self) -> None:
-        """Return no credit until all messages are handled. The next is reassembled, and far larger than its credit."""
+        """Return no credit until all messages are handled, because a reassembled one is far larger than the credit it holds."""
         self._is_withholding = True
 
     def received(self, message: Message, size: int) -> bool:

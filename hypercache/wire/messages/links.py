@@ -6,7 +6,7 @@ from typing import Final
 
 from hypercache.limits import SIGNATURE_BYTES
 from hypercache.wire.codes import Capability
-from hypercache.wire.kinds import fixed, length, short_text, text, u8, u16, u32, u64
+from hypercache.wire.kinds import fixed, flag, length, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
 NONCE_BYTES: Final = 32
@@ -25,7 +25,7 @@ _LARGE_UNITS_LEVEL: Final = 4
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _COPY_HISTORIES_LEVEL: Final = 6
 _MEMORY_REPORTS_LEVEL: Final = 7
-_DECLARATIONS_LEVEL: Final = 7
+_LANES_LEVEL: Final = 7
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -78,9 +78,9 @@ class _Greeting(Message, frozen=True, gc=False):
         return self.clock >> 8 & 0xFF >= _MEMORY_REPORTS_LEVEL
 
     @property
-    def has_declarations(self) -> bool:
-        """Whether the peer's release knows Declaration."""
-        return self.clock >> 8 & 0xFF >= _DECLARATIONS_LEVEL
+    def has_lanes(self) -> bool:
+        """Whether the peer's release knows Declaration, LanePause and the fragments of a stream's own messages."""
+        return self.clock >> 8 & 0xFF >= _LANES_LEVEL
 
     @property
     def accepts_custom_fragments(self) -> bool:
@@ -186,6 +186,15 @@ class Declaration(Message, frozen=True):
     name: str
     owner: str
     places: dict[str, str]
+
+
+class LanePause(Message, frozen=True, gc=False):
+    """Asks a member to pause or resume the messages of the plug-in that has a type; never answered."""
+
+    TYPE = 0x0D
+    PARTS = (u8("type"), flag("is_paused"))
+    type: int
+    is_paused: bool
 
 
 class GenericError(Message, frozen=True, gc=False):

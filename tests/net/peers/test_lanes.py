@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -9,8 +11,10 @@ from twisted.internet.task import Clock
 from hypercache.errors import BusyError
 from hypercache.limits import KIB, MIB, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.peers.handler_registry import Router
+from hypercache.net.peers.shutdown import SHUTTING_DOWN
 from hypercache.wire import SCHEMA, Decoder, ErrorCode, Extension, encode_extended
-from hypercache.wire.messages import Goodbye, Heartbeat, ReplicateData
+from hypercache.wire.header import frame
+from hypercache.wire.messages import Goodbye, Heartbeat, LanePause, ReplicateData
 from tests.net.peers.stubs import Handler, extend, linked, peer_factory
 from tests.roles.custom_links import declared
 
@@ -22,9 +26,9 @@ PLUGINS = SCHEMA.extended([Slow, SlowDone], "slow 1.0").extended([Quick, QuickDo
 class Member:
     """A member's link over an in-memory transport. The handler of Slow waits."""
 
-    def __init__(self, *, is_member=True):
+    def __init__(self, *, is_member=True, **settings):
         self.clock, self.waiting = Clock(), []
-        factory = peer_factory(clock=self.clock)
+        factory = peer_factory(clock=self.clock, **settings)
         factory.router = Router(PLUGINS, [Handler(Slow.TYPE, self._wait), Handler(Quick.TYPE, lambda *_: QuickDone())])
         self.link, self.wire = linked(factory)
         self.link.member = is_member
@@ -62,7 +66,7 @@ def test_waiting_handlers_stop_the_reading_only_of_a_link_that_serves_nobody_els
 
 
 @pytest.mark.parametrize(("limit", "value"), [("REQUESTS_MAX_COUNT", 3), ("LANE_RUNNING_MAX_BYTES", 3 * KIB)])
-def test_plugin_at_its_limit_is_refused_and_others_are_served(monkeypatch, limit, value):
+def test_plugin_of_an_earlier_release_is_refused_at_its_limit_and_others_are_served(monkeypatch, limit, value):
     monkeypatch.setattr(f"hypercache.net.peers._lanes.{limit}", value)
     member = Member()
     member.receive(Slow(bytes(KIB)), 4)
@@ -72,6 +76,85 @@ def test_plugin_at_its_limit_is_refused_and_others_are_served(monkeypatch, limit
     member.waiting[0].callback(SlowDone())
     member.receive(Slow())
     assert len(member.waiting) == 4
+
+
+def test_receiver_pauses_a_plugin_from_its_limit_to_half_of_it_and_refuses_nothing(monkeypatch):
+    monkeypatch.setattr("hypercache.net.peers._lanes.REQUESTS_MAX_COUNT", 4)
+    member = Member()
+    member.link.peer_has_lanes = True
+    member.receive(Slow(), 5)
+    assert (member.sent(), len(member.waiting)) == ([LanePause(Slow.TYPE, True)], 5)
+    for waiter in member.waiting[:2]:
+        waiter.callback(SlowDone())
+    assert member.sent() == [SlowDone()] * 2
+    member.waiting[2].callback(SlowDone())
+    assert member.sent() == [LanePause(Slow.TYPE, False), SlowDone()]
+
+
+def test_paused_lane_holds_its_messages_but_not_its_responses():
+    member = Member()
+    member.receive(Slow())
+    member.link.dataReceived(encode_extended(LanePause(Slow.TYPE, True)))
+    for message in (Slow(), Quick()):
+        member.link.send(message)
+    member.waiting[0].callback(SlowDone())
+    assert member.sent() == [Quick(), SlowDone()]
+    member.link.dataReceived(encode_extended(LanePause(Slow.TYPE, False)))
+    assert member.sent() == [Slow()]
+
+
+def test_producers_of_the_link_get_a_turn_while_a_lane_has_a_backlog():
+    member, turns = Member(), []
+    producer = SimpleNamespace(pauseProducing=list, resumeProducing=lambda: turns.append(member.link.writable))
+    member.link.register_producer(producer)
+    member.block()
+    for _ in range(5):
+        member.link.send(Slow(bytes(MIB)))
+    for _ in range(3):
+        member.link.outgoing.resumeProducing()
+        assert len(member.sent()) == 1
+    assert turns == [True] * 3
+
+
+def test_large_response_is_not_queued_with_the_large_messages_of_the_cluster():
+    member = Member()
+    member.receive(Slow())
+    member.waiting[0].callback(SlowDone(bytes(17 * MIB)))
+    assert (member.link.departures.waiting_bytes, member.link.lanes.has_large) == (0, True)
+
+
+def test_large_message_starts_when_a_stream_becomes_free():
+    member = Member(streams_max=1)
+    stream = member.link.open_stream()
+    member.link.send(Slow(bytes(17 * MIB)))
+    member.clock.advance(0)
+    assert not member.wire.writes
+    stream.finish()
+    member.clock.advance(0)
+    assert member.wire.writes
+
+
+def test_large_message_of_a_stream_is_fragmented_on_it_only_if_the_peer_knows_that():
+    member = Member()
+    stream = member.link.open_stream()
+    member.link.send_on(stream, Slow(bytes(17 * MIB)))
+    assert (stream.full, member.link.lanes.has_large) == (False, True)
+
+
+@pytest.mark.parametrize(("reason", "is_sent"), [(SHUTTING_DOWN, True), ("its credentials have expired", False)])
+def test_only_a_node_that_stops_sends_goodbye_before_a_large_message_is_confirmed(reason, is_sent):
+    member = Member()
+    member.link.send(Slow(bytes(17 * MIB)))
+    member.link.retire(reason)
+    assert member.link.meters.meter(Goodbye.TYPE).sent == is_sent
+
+
+def test_unauthenticated_peer_learns_nothing_from_a_malformed_message():
+    member = Member()
+    link, wire = linked(member.link.factory)
+    link.decoder.authenticated = False
+    link.dataReceived(frame(1, Slow.TYPE, b"\xc1"))
+    assert ([error.message for error in wire.events()], wire.disconnecting) == (["malformed message"], True)
 
 
 def test_pending_requests_of_a_plugin_are_counted_apart(monkeypatch):
