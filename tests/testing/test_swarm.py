@@ -90,6 +90,12 @@ def test_a_node_catches_up_although_a_former_primary_refuses_its_tombstones() ->
 
 
 @pytest.mark.deterministic
+def test_a_node_catches_up_although_it_has_more_stale_deletions_than_the_replicas_have_tombstones() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "131888", "--seconds", "22", "--trace", "--no-shrink")
+    assert "node n5 (5) is in sync (boot 3)" in events
+
+
+@pytest.mark.deterministic
 def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "77070", "--seconds", "22", "--trace", "--no-shrink")
     assert "no replica was in sync" in events

@@ -249,9 +249,14 @@ class CopyGate:
             return False
         if report is None:
             return True
-        by_store = versions_by_store(changes).items()
+        by_store = versions_by_store(changes, self._overwriting).items()
         accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
         return all(accepted)
+
+    def _overwriting(self, name: str) -> Store | None:
+        """Return a store unless its replaced copies only receive."""
+        store = self._keyspace.stores.get(name)
+        return None if store is None or self._copies.is_one_way(store) else store
 
     def _screen_floor(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
         """Judge the floor of a flush or a swap, and return False if it must be refused. A stale one must delete nothing."""

@@ -141,7 +141,8 @@ class StaleWrites:
         floors = [self._accepts_floor(link, name, floor) for name, floor in floors_in(changes).items()]
         if not all(floors):
             return False
-        accepted = [self.accepts(link, name, versions) for name, versions in versions_by_store(changes).items() if versions]
+        by_store = versions_by_store(changes, self._keyspace.stores.get).items()
+        accepted = [self.accepts(link, name, versions) for name, versions in by_store if versions]
         return all(accepted)
 
     def _accepts_floor(self, link: PeerLink, name: str, floor: int) -> bool:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from hypercache.changes._relocation_codec import SWAP, other_store_in
-from hypercache.changes.record_codec import stamp_in
+from hypercache.changes.record_codec import TOMBSTONE, stamp_in
 from hypercache.errors import MalformedMessageError
 from hypercache.slots import BRACE, hash_tag_of, slot_of
 from hypercache.wire import Operation
@@ -51,20 +51,34 @@ def versions_of(message: SlotRecords | PackedRecords) -> Iterable[tuple[bytes, i
         yield each.key, stamp_in(each)
 
 
-def versions_by_store(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, list[tuple[bytes, int]]]:
-    """Return the (key, stamp) pairs of stamped messages. A flush has no key."""
+def versions_by_store(
+    changes: Iterable[tuple[ReplicateData, int]], overwriting: Callable[[str], Store | None]
+) -> dict[str, list[tuple[bytes, int]]]:
+    """Return the (key, stamp) pairs of stamped messages. A flush has no key.
+
+    ``overwriting`` returns a store if `discard` applies to it. Its deletions that `_is_void` are left out.
+    """
     found: dict[str, list[tuple[bytes, int]]] = {}
     for message, stamp in changes:
         if message.operation != _RECORDS:
-            versions = [] if _has_floor(message) else [(message.key, stamp)]
+            listed = [] if _has_floor(message) else [(message.key, stamp, message.operation == Operation.DELETE)]
         else:
             try:
-                versions = list(versions_of(SlotRecords.decode_payload(message.value)))
+                records = SlotRecords.decode_payload(message.value).records
             except MalformedMessageError:
                 # The applier refuses it.
                 continue
-        found.setdefault(message.store, []).extend(versions)
+            listed = [(each.key, stamp_in(each), each.kind == TOMBSTONE) for each in records]
+        store, versions = overwriting(message.store), found.setdefault(message.store, [])
+        for key, version, is_deletion in listed:
+            if not (is_deletion and store is not None and _is_void(store, key, version)):
+                versions.append((key, version))
     return found
+
+
+def _is_void(store: Store, key: bytes, stamp: int) -> bool:
+    """Return True if a deletion changes nothing, and the tombstone that would discard it may be lost before the sender retries."""
+    return stamp <= store.latest_lost_tombstone and store.backing is None and not store.table.stamp_of(key)
 
 
 def floors_in(changes: Iterable[tuple[ReplicateData, int]]) -> dict[str, int]:
