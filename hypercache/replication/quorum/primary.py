@@ -285,8 +285,13 @@ class QuorumPrimary:
         return sum(
             len(slots)
             for epoch, slots in self.epoch_groups.items()
-            if epoch.acting.planned and epoch.ready != epoch.acting.view and (epoch.serves or epoch.needs_refill or not lost)
+            if epoch.acting.planned and not self._is_ready(epoch) and (epoch.serves or epoch.needs_refill or not lost)
         )
+
+    def _is_ready(self, epoch: Epoch) -> bool:
+        """Return True if a plan may become active. Without its new replicas, one more failure could leave no majority in sync."""
+        acting = epoch.acting
+        return epoch.ready == acting.view and not set(acting.planned).difference(acting.active, epoch.quorum.in_sync)
 
     def refusal(self, slot: int) -> str:
         """Return the error for a slot that needs an operator to recover it, or an empty string if it may be served soon."""
