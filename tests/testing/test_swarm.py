@@ -96,6 +96,20 @@ def test_a_node_catches_up_although_it_has_more_stale_deletions_than_the_replica
 
 
 @pytest.mark.deterministic
+def test_a_successor_waits_until_a_new_leader_has_marked_its_predecessor_down() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "132007", "--seconds", "22", "--trace", "--no-shrink")
+    assert "plan ended: node 4" in events
+    assert "cannot take over the slots" not in events
+
+
+@pytest.mark.deterministic
+def test_a_quorum_store_survives_a_failure_right_after_a_plan_has_added_a_replica() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "132305", "--seconds", "22", "--trace", "--no-shrink")
+    assert "rebalancing started: n2 joins" in events
+    assert "cannot prove" not in events
+
+
+@pytest.mark.deterministic
 def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "77070", "--seconds", "22", "--trace", "--no-shrink")
     assert "no replica was in sync" in events

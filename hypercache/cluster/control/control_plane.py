@@ -105,6 +105,8 @@ class ControlPlane:
         self.consensus: Consensus | None = None  # the Raft driver; None until the node belongs to a cluster
         self.data = data or DataPlane()
         self.batch_applied: Listeners[[]] = Listeners()  # called after several entries were applied together
+        self.leader_elected: Listeners[[]] = Listeners()  # called when this node learns of the leader of a new term
+        self._led_term = 0
         self.store_plugins: tuple[str, ...] = ()  # the sorted names that this node reports; set before `attach`
         self.is_indexing: Callable[[], bool] = bool  # as in `Reconciler`; set before `attach`
         # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
@@ -675,6 +677,9 @@ class ControlPlane:
             return
         self._succession.check()
         raft = self.consensus.raft
+        if raft.leader and raft.term != self._led_term:
+            self._led_term = raft.term
+            self.leader_elected()
         voters, outgoing = raft.configuration.voters, raft.configuration.outgoing
         unreachable = sorted(each for each in {*voters, *outgoing} if each in self.state.members and not self.reaches(each))
         status = GroupStatus(raft.node_id, voters=voters, outgoing=outgoing, unreachable=unreachable)

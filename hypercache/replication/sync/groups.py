@@ -228,6 +228,11 @@ class SyncGroups:
             if not self._must_hold(group):
                 group.handover.release(reclaim=reclaim)
 
+    def restart_timers(self) -> None:
+        """Call `Handover.restart_timers` for all stores."""
+        for group in self._all():
+            group.handover.restart_timers()
+
     def hold_unsharded(self, *, holding: bool) -> None:
         """Make commands on the exclusive stores of which this node is the primary wait, or let them run again."""
         self._holding_unsharded = holding

@@ -18,7 +18,8 @@ old primary, so that an empty node does not answer for keys that another node ho
 
 After `HANDOVER_MAX_SECONDS` without progress, an old primary that has stepped down and has not responded gets a failover. Otherwise
 this node steps down. Only if no other replica is in sync does it serve the records that it has. The time in which this node is cut
-off or holds its slots does not count. An elected primary that has no memory for the other copies, and can get none, serves at once.
+off or holds its slots does not count, nor does that before a Raft election. An elected primary that has no memory for the other
+copies, and can get none, serves at once.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
@@ -194,6 +195,11 @@ class Handover:
         self._publish()
         for source in sources:
             self._begin(source)
+
+    def restart_timers(self) -> None:
+        """Give the old primaries their full time again, because a new Raft leader needs it to mark them down."""
+        self._overdue.clear()
+        self._extend(*self._timeouts)
 
     def failed_over(self, source: int, *, in_sync: bool) -> None:
         """Stop waiting for the failover of an old primary. If no replica was in sync and it is back, take the slots from it."""

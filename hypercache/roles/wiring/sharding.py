@@ -183,6 +183,7 @@ class ShardingWiring(DataPlane):
         self.handover.caught_up.subscribe(control.report_progress)
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.groups.stuck.subscribe(control.report_fitness)
+        control.leader_elected.subscribe(self.replication.groups.restart_timers)
         self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
         self.replication.non_members.report_due.subscribe(control.report_fitness)
         self.partition_fence.report_due.subscribe(control.report_fitness)
