@@ -110,6 +110,13 @@ def test_a_quorum_store_survives_a_failure_right_after_a_plan_has_added_a_replic
 
 
 @pytest.mark.deterministic
+def test_a_store_that_was_just_sharded_resumes_its_handover_after_a_partition() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "133034", "--seconds", "22", "--trace", "--no-shrink")
+    assert "store default is sharded" in events
+    assert "log 3: this node serves slots of store default" not in events.partition("begins: Split")[2]
+
+
+@pytest.mark.deterministic
 def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "77070", "--seconds", "22", "--trace", "--no-shrink")
     assert "no replica was in sync" in events

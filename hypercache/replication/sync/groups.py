@@ -361,7 +361,7 @@ class SyncGroups:
         """Return True if a store is sharded again and its group has nothing left to do."""
         group = self._separate[name]
         is_steady = old.pending is None and old.own_id in old.live and name not in old.stores and name not in new.stores
-        return is_steady and group.handover.waiting is None and not group.catch_up.behind
+        return is_steady and group.handover.is_idle and not group.catch_up.behind
 
     def _failed_over(self, node_id: int, in_sync: bool) -> None:
         for group in self._all():

@@ -143,6 +143,11 @@ class Handover:
         return reduce(or_, self._by_source.values(), 0)
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no slot waits, or will wait again once this node is no longer cut off."""
+        return self.waiting is None and not any(self._suspended.values())
+
+    @property
     def is_stuck(self) -> bool:
         """Whether this node must step down, so that another replica in sync serves the slots."""
         return any(map(self._has_substitute, self._overdue))
