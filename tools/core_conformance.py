@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
     from hypercache.net.metrics import LinkMeters, Meter
+    from hypercache.net.peers._lanes import Lanes
     from hypercache.net.peers.factory import LinkSettings, PeerFactory
     from hypercache.net.peers.fast_path import FastPath
     from hypercache.net.peers.handler_registry import Router as HandlerRegistry
@@ -176,6 +177,7 @@ if TYPE_CHECKING:
     write_queue: list[contracts.WriteQueueLike] = [cast("WriteQueue", ...)]
     layers: list[contracts.LayersLike] = [cast("LayerPipeline", ...)]
     fragmenter: list[contracts.FragmenterLike] = [cast("Fragmenter", ...)]
+    lanes: list[contracts.LanesLike] = [cast("Lanes", ...)]
     responder: list[contracts.ResponderLike] = [cast("Responder", ...)]
     transport: list[contracts.TransportLike] = [
         cast("DirectServer", ...),

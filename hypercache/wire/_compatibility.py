@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.wire import kinds
 from hypercache.wire._named_fields import named_fields
-from hypercache.wire.messages import Declaration
+from hypercache.wire.messages import Declaration, FieldPlace
 
 if TYPE_CHECKING:
     from hypercache.wire.schema import Message
@@ -21,15 +21,16 @@ def declaration_of(cls: type[Message], owner: str) -> Declaration:
     """Return what a peer needs to know about a message class."""
     places, shape = _places(cls)
     places |= {field.name: f"named after {shape}" for field in named_fields(cls)}
-    return Declaration(cls.TYPE, cls.__name__, owner, places)
+    return Declaration(cls.TYPE, cls.__name__, owner, tuple(FieldPlace(*each) for each in places.items()))
 
 
 def conflict(one: Declaration, other: Declaration) -> str:
     """Return why a message of one declaration would be misread with the other; empty if it would not."""
-    shared = [name for name in one.places if name in other.places]
-    for name in shared:
-        if one.places[name] != other.places[name]:
-            return f"the field {name!r} has another place or size"
+    theirs = {each.name: each.place for each in other.places}
+    shared = [each for each in one.places if each.name in theirs]
+    for each in shared:
+        if each.place != theirs[each.name]:
+            return f"the field {each.name!r} has another place or size"
     has_other_fields = one.places and other.places and not shared
     if one.name != other.name and has_other_fields and not _is_renamed(one, other):
         return f"the type 0x{one.type:02x} is {one.name} in one and {other.name} in the other"
@@ -38,8 +39,8 @@ def conflict(one: Declaration, other: Declaration) -> str:
 
 def _is_renamed(one: Declaration, other: Declaration) -> bool:
     """Return whether the parts are at the same places, in which case their names do not matter."""
-    pairs = zip(one.places.values(), other.places.values(), strict=False)
-    return all(place == theirs and not place.startswith("named") for place, theirs in pairs)
+    pairs = zip(one.places, other.places, strict=False)
+    return all(own.place == theirs.place and not own.place.startswith("named") for own, theirs in pairs)
 
 
 def _places(cls: type[Message]) -> tuple[dict[str, str], str]:

@@ -6,7 +6,7 @@ from typing import Final
 
 from hypercache.limits import SIGNATURE_BYTES
 from hypercache.wire.codes import Capability
-from hypercache.wire.kinds import fixed, flag, length, short_text, text, u8, u16, u32, u64
+from hypercache.wire.kinds import count, entries, fixed, flag, length, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
 NONCE_BYTES: Final = 32
@@ -178,14 +178,31 @@ class Busy(Message, frozen=True, gc=False):
     TYPE = 0x0B
 
 
+class FieldPlace(Message, frozen=True, gc=False):
+    """Where the bytes of one field of a custom message are."""
+
+    PARTS = (length("name", 2), length("place", 4), text("name"), text("place"))
+    name: str
+    place: str
+
+
 class Declaration(Message, frozen=True):
     """How the sender has declared a custom message; never answered."""
 
     TYPE = 0x0C
+    PARTS = (
+        u8("type"),
+        length("name", 2),
+        length("owner", 2),
+        count("places", 2),
+        text("name"),
+        text("owner"),
+        entries("places", FieldPlace),
+    )
     type: int
     name: str
     owner: str
-    places: dict[str, str]
+    places: tuple[FieldPlace, ...]
 
 
 class LanePause(Message, frozen=True, gc=False):
