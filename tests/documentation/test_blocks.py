@@ -68,7 +68,7 @@ async def main(reactor):
     node = Node({"node.data_dir": "data"})
     await node.start()
     link = await connect(node.address, [Shout, Shouted])
-    assert await link.request(Shout(b"hi")) == Shouted(b"HI")
+    assert await link.request(Shout("hi")) == Shouted("HI")
     link.retire("done")
     await node.stop()
 
