@@ -22,6 +22,7 @@ from hypercache.replication.quorum.model.leases import Grants, Lease
 from hypercache.replication.quorum.model.pending_writes import PendingWrites, SlotQuorum
 from hypercache.replication.quorum.model.takeover import Epoch, Phase, Pull
 from hypercache.replication.quorum.model.views import SlotViews
+from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.store.tombstones import Tombstones
 from hypercache.testing.cluster.disk import HostDisk
@@ -365,7 +366,9 @@ def plan_is_ready_without_a_synced_majority() -> list[Any]:
             self.ready = acting.view
         return effects
 
-    return [patch.object(Epoch, "changed", changed)]
+    # The wait for the new replicas would hide the bug.
+    is_ready = patch.object(QuorumPrimary, "_is_ready", lambda _, epoch: epoch.ready == epoch.acting.view)
+    return [patch.object(Epoch, "changed", changed), is_ready]
 
 
 @mutant("outdated_reports")
