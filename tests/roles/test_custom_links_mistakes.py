@@ -59,13 +59,13 @@ async def test_request_that_would_be_misread_is_refused_before_it_runs(links, ch
 @pytest.mark.parametrize("size", [1, pytest.param(17 * MIB, marks=pytest.mark.medium)])
 @pytest_twisted.ensureDeferred
 async def test_request_or_response_that_cannot_be_decoded_fails_that_request(links, size):
-    old = [declared("Ask", 0x90, answer=0x91, a=str), declared("Told", 0x91, a=str)]
-    new = [declared("Ask", 0x90, answer=0x91, module="new", a=list[str] | str), declared("Told", 0x91, module="new", a=str, b=int)]
+    old = [declared("Ask", 0x90, answer=0x91, a=str), declared("Reply", 0x91, a=str)]
+    new = [declared("Ask", 0x90, answer=0x91, module="new", a=list[str] | str), declared("Reply", 0x91, module="new", a=str, b=int)]
     link = await opened(links, old, {old[0]: lambda _, message: old[1](message.a)}, new)
     error = await refusal(link, new[0](["x" * size]))
     assert error.text == "Ask of new 1.1 does not fit that of old 1.0: Expected `str`, got `array` - at `$.a`"
     error = await refusal(link, new[0]("x" * size))
-    assert error.text == "Told of old 1.0 does not fit that of new 1.1: Object missing required field `b`"
+    assert error.text == "Reply of old 1.0 does not fit that of new 1.1: Object missing required field `b`"
 
 
 @pytest_twisted.ensureDeferred

@@ -1,4 +1,4 @@
-"""What is sent arrives unchanged and in order, or is refused: for generated declarations, values and sizes, on real links."""
+"""Messages arrive unchanged and in order, or are refused: for generated declarations, values and sizes, on real links."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.net.peers._limits import HANDLER_ERROR_MAX_BYTES
+from hypercache.net.peers.handler_errors import shortened
 from hypercache.wire._compatibility import conflict, declaration_of
 from hypercache.wire.extension import PLAIN_HEAD
 from hypercache.wire.messages import Declaration
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class PeerDeclarations:
-    """What is known about the peer's versions of this side's custom messages.
+    """The peer's versions of this side's custom messages.
 
     Attributes:
         conflicts: by type, why its messages would be misread.
@@ -67,8 +67,7 @@ class PeerDeclarations:
             return reason
         theirs = self._owners.get(message_type, "an unknown version")
         reason = reason.removeprefix(f"{cls.__name__}: ")
-        text = f"{cls.__name__} of {theirs} does not fit that of {self._schema.owners[message_type]}: {reason}"
-        return text.encode(errors="replace")[:HANDLER_ERROR_MAX_BYTES].decode(errors="ignore")
+        return shortened(f"{cls.__name__} of {theirs} does not fit that of {self._schema.owners[message_type]}: {reason}")
 
     def _own(self, message_type: int) -> Declaration:
         cls = self._schema.by_type(message_type)

@@ -14,10 +14,15 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import GenericError
 
 
+def shortened(text: str) -> str:
+    """Return as much of an error text as fits into the smallest frame."""
+    return text.encode(errors="replace")[:HANDLER_ERROR_MAX_BYTES].decode(errors="ignore")
+
+
 def response_for(error: HandlerError, request: Message, *, extended: bool) -> GenericError:
     """Return the response that names the error's closest class among the request's ``ERRORS``."""
     cls = next((cls for cls in type(error).__mro__ if cls in request.ERRORS), HandlerError)
-    text = f"{cls.__name__}: {error}".encode(errors="replace")[:HANDLER_ERROR_MAX_BYTES].decode(errors="ignore")
+    text = shortened(f"{cls.__name__}: {error}")
     return FrameError(request.TYPE, ErrorCode.HANDLER_ERROR, text).error(extended=extended)
 
 

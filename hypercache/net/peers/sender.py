@@ -194,13 +194,7 @@ class SendingLink(Protocol):
             MessageTooLargeError: the message exceeds the peer's limit.
             SchemaError: the message has no type or no response type.
         """
-        _check_type(message)
-        lane = None
-        if message.TYPE in CUSTOM_TYPES:
-            if message.ANSWER < 0:
-                raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
-            if self.member or self.lanes.is_in_use:
-                lane = self.lanes.of(message.TYPE)
+        lane = self._lane_of_request(message)
         is_counted = lane is not None and self.member and self.extended
         self.check_can_request(lane if is_counted else None)
         factory = self.factory
@@ -245,6 +239,15 @@ class SendingLink(Protocol):
             if lane is not None and is_counted:
                 self.lanes.count_pending(lane, 1)
         return number
+
+    def _lane_of_request(self, message: Message) -> Lane | None:
+        """Return a request's lane; None if it needs none. Raises SchemaError if it has no type or no response type."""
+        _check_type(message)
+        if message.TYPE not in CUSTOM_TYPES:
+            return None
+        if message.ANSWER < 0:
+            raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
+        return self.lanes.of(message.TYPE) if self.member or self.lanes.is_in_use else None
 
     def _deliver_counted(self, lane: Lane, sink: Sink, number: int, outcome: Message | RequestError) -> None:
         self.lanes.count_pending(lane, -1)

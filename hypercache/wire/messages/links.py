@@ -206,7 +206,7 @@ class Declaration(Message, frozen=True):
 
 
 class LanePause(Message, frozen=True, gc=False):
-    """Asks a member to pause or resume the messages of the plug-in that has a type; never answered."""
+    """Pauses or resumes a member's messages of the plug-in that has declared the type; never answered."""
 
     TYPE = 0x0D
     PARTS = (u8("type"), flag("is_paused"))

@@ -56,7 +56,7 @@ class Member:
 
 
 @pytest.mark.parametrize("is_member", [True, False])
-def test_waiting_handlers_stop_the_reading_only_of_a_link_that_serves_nobody_else(is_member):
+def test_waiting_handlers_stop_the_reading_only_of_a_non_members_link(is_member):
     member = Member(is_member=is_member)
     member.receive(Slow(), 1500)
     assert (member.link.reading, member.link.responses_pending) == (is_member, 1500)
