@@ -243,8 +243,8 @@ class Feed:
 
         A peer that has ``restarted`` may have lost everything it was sent.
         """
-        if restarted:
-            self.floors.acknowledged.clear()
+        # Also if it has the same boot number: a start on an old copy of its directory reuses one.
+        self.floors.acknowledged.clear()
         self.retries.attempts = 0
         self._requeue_retries()
 

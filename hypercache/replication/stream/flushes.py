@@ -19,7 +19,7 @@ class FloorQueue:
 
     Attributes:
         queued: the names of the stores, as an ordered set.
-        acknowledged: by store, the last floor that the peer has acknowledged since it started.
+        acknowledged: by store, the last floor that the peer has acknowledged since it was last linked.
     """
 
     __slots__ = ("acknowledged", "queued")

@@ -205,7 +205,8 @@ def test_full_copy_to_a_base_peer_has_all_records_and_tombstones_of_owned_slots(
     assert source.feed.is_in_sync
 
 
-def test_linked_peer_is_sent_the_floors_it_has_not_acked() -> None:
+@pytest.mark.parametrize("has_new_boot", [True, False])
+def test_linked_peer_is_sent_the_floors_it_has_not_acked_on_that_link(has_new_boot: bool) -> None:
     source = Source()
     source.store.flush()
     source.feed.send_floors(source.keyspace.stores)
@@ -213,7 +214,7 @@ def test_linked_peer_is_sent_the_floors_it_has_not_acked() -> None:
     source.answer(1)
     source.feed.send_floors(source.keyspace.stores)
     assert source.produce() == []
-    source.feed.linked(restarted=True)
+    source.feed.linked(restarted=has_new_boot)
     source.feed.send_floors(source.keyspace.stores)
     assert source.produce()[0][4] == source.store.floor
 
